@@ -46,7 +46,7 @@ import (
 )
 
 // Node is the part of *cluster.Node that the API uses. Each service gets only the methods that it
-// needs, and only the gate writes to the Raft log.
+// needs. Services write to the Raft log only through package gate.
 type Node interface {
 	server.Node
 	cluster.Node
@@ -62,20 +62,21 @@ type WebConfig = server.WebConfig
 // Config configures the API of a node. Only Node is required.
 type Config struct {
 	Node           Node
-	BootstrapToken string // token that authorizes Init; if empty, this node rejects Init
-	Development    bool   // whether Init creates a development cluster
+	BootstrapToken string // token that authorizes the Init RPC; if empty, this node rejects that RPC
+	Development    bool   // if true, the Init RPC creates a cluster in development mode
 	Limits         Limits
-	Leases         *lease.Engine    // lease engine; nil disables leases
-	Rotations      rotation.Engine  // rotation engine; nil disables secret rotation
-	Backups        backup.Scheduler // backup scheduler; nil if no destination is configured
-	Sinks          *sink.Engine     // audit sink engine; nil disables sinks
+	Leases         *lease.Engine    // nil disables leases (dynamic credentials)
+	Rotations      rotation.Engine  // nil disables secret rotation
+	Backups        backup.Scheduler // nil if no backup destination is configured
+	Sinks          *sink.Engine     // exports the audit log to external systems; nil disables the export
 	Passwords      auth.Params      // password hashing cost; defaults to auth.DefaultParams
 	Clock          func() time.Time // defaults to time.Now
 	Logger         *slog.Logger     // nil disables logging
 	Tracer         gate.Tracer      // nil disables tracing
 	Version        string
 
-	// Vault returns the handler of the Vault-compatible API; nil disables it. See server.Config.
+	// Vault builds the HTTP handler of the API that is compatible with HashiCorp Vault. If the
+	// field is nil, that API is disabled. See server.Config.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil disables the web UI
@@ -91,7 +92,7 @@ type Server struct {
 }
 
 // New builds the services and their server. It fails if the parameters for password hashing are out
-// of range. Call Shutdown to release the server, even if it never served.
+// of range. The caller must call Shutdown, even if the server is never started.
 func New(c Config) (*Server, error) {
 	hasher, err := auth.NewHasher(cmp.Or(c.Passwords, auth.DefaultParams), c.Limits.WithDefaults().Hashing)
 	if err != nil {

@@ -55,15 +55,15 @@ func TestDisconnectedCallsAreAudited(t *testing.T) {
 	}
 	if _, err := c.Client().Cluster().ApproveAccess(hurried(),
 		&hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err == nil {
-		t.Fatal("an operator who hung up got a response")
+		t.Fatal("a key holder who hung up got a response")
 	}
 	c.Await("the approval on record", func() bool {
 		return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1
 	})
 }
 
-// A used one-time credential is easily leaked. Replaying one must cause no more audit records than
-// any other unauthenticated request.
+// A one-time credential is easily leaked after it has been used. Replaying a used credential must
+// cause no more audit records than any other unauthenticated request.
 func TestSpentCredentialsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

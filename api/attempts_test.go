@@ -24,6 +24,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -112,7 +113,7 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 			if rec.Action == action {
 				found++
 				if rec.Decision != fsm.Failed || rec.Principal != "user/alice" ||
-					rec.Detail != "not carried out: "+tc.detail {
+					rec.Detail != "not applied: "+tc.detail {
 					t.Errorf("%s: %+v", action, rec)
 				}
 			}
@@ -123,25 +124,27 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 	}
 }
 
-// Calls that need no permission can't fill the log, and their limit does not slow down access to
-// secrets.
+// Calls that need no permission are rate-limited, so that they can't fill the audit log. That limit
+// does not slow down access to secrets.
 func TestSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
-	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 5}}})
+	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
+		Self: limit.Rate{Every: time.Hour, Burst: 5},
+	}}})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "x")
 	bob := c.User("bob")
 	identities := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID))
-	refused := 0
+	rejected := 0
 	for range 20 {
 		if _, err := identities.WhoAmI(bearer(ctx, bob.Token),
 			&hizov1.WhoAmIRequest{}); reasonOf(err) == hizov1.ReasonRateLimited {
-			refused++
+			rejected++
 		}
 	}
-	if refused != 15 {
-		t.Errorf("%d of 20 were refused", refused)
+	if rejected != 15 {
+		t.Errorf("%d of 20 were rejected", rejected)
 	}
 	if _, err := hizov1.NewPolicyServiceClient(dial(t, c, c.Leader().ID)).Explain(bearer(ctx, bob.Token),
 		&hizov1.ExplainRequest{
@@ -174,7 +177,9 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 // Each such action needs a call in this test.
 func TestAllSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 3}}})
+	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
+		Self: limit.Rate{Every: time.Hour, Burst: 3},
+	}}})
 	conn := dial(t, c, c.Leader().ID)
 	calls := map[policy.Action]func(ctx context.Context, self string) error{
 		policy.WhoAmI: func(ctx context.Context, _ string) error {
@@ -210,10 +215,10 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(hizov1.NewWatchServiceClient(conn).LeaveConsumer(ctx,
 				&hizov1.LeaveConsumerRequest{Id: uuid.NewString()}))
 		},
-		policy.Now: func(ctx context.Context, _ string) error {
+		policy.Status: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).GetOverview(ctx, &hizov1.GetOverviewRequest{}))
 		},
-		policy.Find: func(ctx context.Context, _ string) error {
+		policy.Search: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).Find(ctx, &hizov1.FindRequest{}))
 		},
 		policy.PasskeyEnroll: func(ctx context.Context, _ string) error {
@@ -259,7 +264,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 				t.Errorf("%s may %s without any right: add a call of it", who, action)
 			case who.Kind != name.KindUser &&
 				(action == policy.PasswordSet || action == policy.PasskeyList || action == policy.PasskeyRevoke):
-			// These calls name a user, because workloads have neither a password nor passkeys.
+			// Skip these actions for workloads, which have neither a password nor passkeys.
 			default:
 				if err := call(bearer(t.Context(), s.Token), s.Principal); reasonOf(err) != hizov1.ReasonRateLimited {
 					t.Errorf("%s by %s: %v", action, who, err)
@@ -286,7 +291,8 @@ func (b *between) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, err
 	return r, err
 }
 
-// Data read after the audit record is not returned to a caller who has since lost the permission.
+// A list is read after the call's audit record has committed. If the caller loses the permission in
+// between, the list is not returned.
 func TestListsAreReauthorized(t *testing.T) {
 	t.Parallel()
 	for action, list := range map[string]func(ctx context.Context, s *apitest.Session) error{
@@ -378,7 +384,7 @@ func TestOnesOwnPassword(t *testing.T) {
 		t.Errorf("with a wrong one: %v", err)
 	}
 	if !alive(other) {
-		t.Error("a refused change ended a login")
+		t.Error("a rejected change ended a login")
 	}
 	once := client.WithRequestID(ctx, client.NewRequestID())
 	for try := range 2 { // the retry must succeed although the password has already changed
@@ -411,9 +417,9 @@ func TestOnesOwnPassword(t *testing.T) {
 // rate limit.
 func TestGuessingByAToken(t *testing.T) {
 	t.Parallel()
-	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{
+	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{Anonymous: limit.LimiterConfig{
 		Address: limit.Rate{Every: 1, Burst: 1 << 20}, Pair: limit.Rate{Every: time.Hour, Burst: 4},
-	}}})
+	}}}})
 	bob := c.User("bob") // uses one login of the burst
 	identities := hizov1.NewIdentityServiceClient(dial(t, c, c.Leader().ID))
 	reasons := map[string]int{}
@@ -497,8 +503,8 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 	}
 }
 
-// refusing is a node that can be set to reject aggregated audit records.
-type refusing struct {
+// rejecting is a node that can be set to fail aggregated audit records.
+type rejecting struct {
 	api.Node
 	mu   sync.Mutex
 	code fsm.Code
@@ -506,11 +512,11 @@ type refusing struct {
 	seen int
 }
 
-func (f *refusing) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+func (f *rejecting) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	return f.Propose(ctx, cmd) // this node is the leader
 }
 
-func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+func (f *rejecting) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	f.mu.Lock()
 	code, err := f.code, f.err
 	if cmd.Principal == "anonymous" && (code != 0 || err != nil) {
@@ -522,10 +528,11 @@ func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	return f.Node.Propose(ctx, cmd)
 }
 
-// Counts that failed to commit are kept, whatever the error was.
+// If an audit record with the counts of rejected calls fails to commit, the counts are kept,
+// whatever the error was.
 func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 	t.Parallel()
-	for what, fault := range map[string]*refusing{
+	for what, fault := range map[string]*rejecting{
 		"superseded": {code: fsm.CodeSuperseded}, "fenced": {code: fsm.CodeFenced},
 		"error": {err: errors.New("no majority")},
 	} {
@@ -543,7 +550,7 @@ func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 				_, _ = conn.WhoAmI(bearer(t.Context(), auth.NewToken(auth.AccessToken).Reveal()),
 					&hizov1.WhoAmIRequest{})
 			}
-			c.Await("a refused record", func() bool {
+			c.Await("a rejected record", func() bool {
 				fault.mu.Lock()
 				defer fault.mu.Unlock()
 				return fault.seen > 0

@@ -18,8 +18,8 @@ func oneSigningNode(t *testing.T) *apitest.Cluster {
 	})
 }
 
-// Allocations serve as a measure of how many audit records a query reads. The test is not parallel,
-// because it counts the allocations of the whole process.
+// The test counts allocations to estimate how many audit records a query reads. It is not parallel,
+// because the count covers the whole process.
 func TestQueriesReadOnlyTheirRecords(t *testing.T) {
 	const records = 20_000
 	c := oneSigningNode(t)

@@ -192,8 +192,8 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	}
 }
 
-// The offline verifier has its own leaf encoder, so that it does not depend on the state machine.
-// The two encodings must be identical.
+// The offline verifier has its own encoder for the leaves of the audit log's Merkle tree, so that
+// it does not depend on the state machine. Both encoders must produce identical bytes.
 func TestLeafIsTheStateMachines(t *testing.T) {
 	full := fsm.AuditRecord{
 		Seq: 300, Index: 70000, Time: 1_700_000_000_123, Principal: "user/alice", Action: "reveal",

@@ -18,8 +18,8 @@ import (
 
 var jobReads = flag.Int("job-reads", 52_000, "audit records of the job in TestWhatSkipsRepeatedReads")
 
-// A job reads the same values for months. They are too few to fill a page, so the query scans the
-// whole log. The response has the last read of each value.
+// A job reads the same few values for months. There are too few distinct values to fill a page, so
+// the query scans the whole audit log. The response lists only the last read of each value.
 func TestWhatSkipsRepeatedReads(t *testing.T) {
 	t.Parallel()
 	c := oneSigningNode(t)
@@ -92,7 +92,9 @@ func TestResponsesNameTheGap(t *testing.T) {
 	}
 	first := c.PruneLog(t, clock)
 	begins := gaps(0, first)
-	gaps(begins, first) // a pruned record may have the same timestamp
+	// still reports a gap, because a pruned record may have the same timestamp as the oldest
+	// remaining one
+	gaps(begins, first)
 	gaps(begins+1, 0)
 	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil ||
 		!strings.Contains(err.Error(), "only in the archive") {
@@ -108,22 +110,22 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 	c.Put("ml", "db", "f", "v")
 	const pasted = "canary7Hq2"
 	audit := c.Engineer.Audit()
-	refused := func(_ any, err error) {
+	rejected := func(_ any, err error) {
 		t.Helper()
 		if err == nil || strings.Contains(err.Error(), pasted) {
-			t.Errorf("the refusal is %v", err)
+			t.Errorf("the rejection is %v", err)
 		}
 	}
-	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Field: pasted}))
-	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Principal: pasted}))
-	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", How: []string{pasted}}))
-	refused(audit.What(ctx, &hizov1.WhatRequest{Principal: pasted}))
-	refused(audit.What(ctx, &hizov1.WhatRequest{Principal: "user/alice", Claim: "a=" + pasted}))
+	rejected(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Field: pasted}))
+	rejected(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Principal: pasted}))
+	rejected(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", How: []string{pasted}}))
+	rejected(audit.What(ctx, &hizov1.WhatRequest{Principal: pasted}))
+	rejected(audit.What(ctx, &hizov1.WhatRequest{Principal: "user/alice", Claim: "a=" + pasted}))
 	for _, req := range []*hizov1.SearchRequest{
 		{Action: pasted}, {Decision: pasted}, {AsPipeline: pasted}, {Resource: pasted}, {Resource: pasted + "#1"},
 		{Resource: "postgres://app:" + pasted + "@db/app"},
 	} {
-		refused(audit.Search(ctx, req))
+		rejected(audit.Search(ctx, req))
 	}
 	if log := must(audit.Search(ctx, &hizov1.SearchRequest{})).String(); strings.Contains(log, pasted) ||
 		!strings.Contains(log, `user/alice\" got`) {
@@ -131,8 +133,9 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 	}
 }
 
-// A query for one job scans only the records after that job's login. The test detects this with a
-// record that can't be decrypted, which is attributed to every job whose query scans it.
+// A query for one job scans only the audit records after that job's login. To see which records are
+// scanned, the test writes records that can't be decrypted. A query can't tell which job such a
+// record belongs to, so it returns every one that it scans.
 func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}

@@ -51,8 +51,8 @@ func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	return c
 }
 
-// whoGot calls Who with a page size of two, and returns the releases oldest first. It merges
-// rotation steps that read the same version.
+// whoGot calls the Who RPC with a page size of two, and returns who received the secret, oldest
+// first. Rotation steps that read the same version are merged into one row.
 func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (string, error) {
 	var rows []string
 	for req.Limit = 2; ; {
@@ -86,7 +86,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	p.create("job", "train")
 	must(fetch(ctx, train, inject.Request{Pipeline: true})) // the pipeline has no variables yet
 	p.mustSet("job", "B=hizo://ml/app#b", "PIN=hizo://ml/key#pin", "PW=hizo://ml/key#password",
-		"KEPT="+p.seal("job", "KEPT", "x"), "GIVEN")
+		"KEPT="+p.encrypt("job", "KEPT", "x"), "GIVEN")
 
 	must(secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "app"}))
 	must(secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "app", Field: "a", Reason: "incident"}))
@@ -96,7 +96,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 		}))
 	}
 	must(fetch(ctx, train, inject.Request{Pipeline: true}))
-	must(fetch(ctx, train, sealed("GIVEN", p.seal("job", "GIVEN", "y"))))
+	must(fetch(ctx, train, encrypted("GIVEN", p.encrypt("job", "GIVEN", "y"))))
 	must(inject.FetchWhole(ctx, train.Secrets(), inject.WholeRequest{
 		Execution: "test", Secret: name.Resource{Vault: "ml", Path: "app"},
 	}))
@@ -141,7 +141,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	c.Put("ml", "app", "b", "2")
 	// A deleted pipeline's names remain valid in queries.
 	must(sam.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "job"}))
-	what("ml/db# ended ", "ml/key#password rotated ", "ml/key#pin unknown replace", "ml/app#b unknown replace")
+	what("ml/db# expired ", "ml/key#password rotated ", "ml/key#pin unknown replace", "ml/app#b unknown replace")
 
 	const backup = "node/n1 backup 0"
 	for req, want := range map[*hizov1.WhoRequest]string{
@@ -197,8 +197,8 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	}
 }
 
-// All code that decrypts or copies secret values must be listed here. It is either covered by
-// TestEveryReleaseShowsInWho_Slow, or releases no value.
+// All code that decrypts or copies secret values must be listed here. Each listed place must either
+// be covered by TestEveryReleaseShowsInWho_Slow, or hand out no value.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
 		"api/service/secret/service.go":      1, // audited as reveal
@@ -215,14 +215,14 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"api/gate/draft.go":                  2, // returns only ciphertext and field names
 		"api/service/policy/service.go":      1, // reports only whether a field exists
 		"api/service/pipeline/encrypted.go":  1, // only re-encrypts values
-		"api/internal/grant/sealed.go":       1, // implements OpenSealed for the listed callers
+		"api/internal/grant/encrypted.go":    1, // implements OpenEncrypted for the listed callers
 		"api/service/pipeline/key.go":        1, // same as the previous entry
-		"api/service/pipeline/variables.go":  1, // only validates a sealed value
+		"api/service/pipeline/variables.go":  1, // only validates an encrypted variable
 		"api/service/pipeline/check.go":      1, // same as the previous entry
 
 		"cmd/hizod/internal/sharefile/sharefile.go": 1, // decrypts a key holder's share file
 	}
-	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= (grant\.)?OpenSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
+	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= (grant\.)?OpenEncrypted\(|encrypted\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
 	got, root := map[string]int{}, os.DirFS("..")
 	for _, dir := range []string{"api", "cluster", "cmd/hizod"} {
 		must(0, fs.WalkDir(root, dir, func(path string, _ fs.DirEntry, err error) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -16,9 +17,9 @@ import (
 func TestLoginsWaitForTheirTurn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{
-		Limits: api.Limits{
+		Limits: api.Limits{Rates: ratelimit.Config{
 			Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}},
-		},
+		}},
 	})
 	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(),
 		&hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {

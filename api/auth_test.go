@@ -316,7 +316,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	c.Put("ml", "db", "f", "1")
 	leader, others := followers(c)
 	wrong := others[0]
-	caughtUp(c) // a lagging follower would also report the first put
+	caughtUp(c) // otherwise a lagging follower would deliver the earlier put to the new watch
 	stream, _, err := opened(t, at(t, c, c.Engineer, wrong.ID), secretFilter("db"))
 	if err != nil {
 		t.Fatal(err)
@@ -341,7 +341,9 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	}
 
 	// A leader whose clock is far behind must not reject new request ids as being from the future.
-	clocks[leader.ID].Advance(-30 * time.Hour) // with two wrong clocks of three, no majority would agree
+	// reset the former leader's clock first: with two of three clocks wrong, no majority would
+	// agree
+	clocks[leader.ID].Advance(-30 * time.Hour)
 	clocks[behind.ID].Advance(-30 * time.Hour)
 	if got := c.Put("ml", "db", "f", "4"); got != 4 {
 		t.Errorf("a put while the leader's clock is behind made version %d", got)
@@ -399,7 +401,7 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Configure: func(conf *api.Config) {
 		clock := conf.Clock
 		conf.Clock = func() time.Time {
-			// Periodic tasks read the clock too. Only the readings of gRPC calls count.
+			// Periodic tasks read the clock too. Run the hook only when a gRPC call reads it.
 			if f := between.Load(); f != nil && bytes.Contains(debug.Stack(), []byte("google.golang.org/grpc")) {
 				(*f)()
 			}
@@ -418,7 +420,7 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	}
 	calls := 0
 	f := func() {
-		if calls++; calls != 2 { // the first clock read precedes authentication, the second follows it
+		if calls++; calls != 2 { // act on the call's second clock read, which comes after authentication
 			return
 		}
 		between.Store(nil)

@@ -151,8 +151,8 @@ func TestBackupComesBack(t *testing.T) {
 		t.Errorf("members: %+v", m)
 	}
 
-	// The restored cluster starts a new audit history, vouched for only by the restore record. Its
-	// backups don't verify with the old trust file.
+	// The restored cluster starts a new audit history, whose only link to the old cluster is the
+	// audit record of the restore. So its backups don't verify with the old trust file.
 	next, _ := backedUp(t, fresh)
 	if _, err := verifyBackup(next, trust); err == nil || !strings.Contains(err.Error(), "restored from a backup") {
 		t.Errorf("with the old trust: %v", err)
@@ -181,17 +181,17 @@ func TestBackupComesBack(t *testing.T) {
 	})
 }
 
-// A changed byte, a truncation or a foreign trust anchor is detected without any key. Fixing the
-// checksum does not help an attacker.
-func TestDamagedBackupIsRefused(t *testing.T) {
+// A changed byte, a truncation, or the trust anchor of another cluster is detected without any key,
+// even if an attacker recomputes the checksum.
+func TestDamagedBackupIsRejected(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2})
 	file, trust := backedUp(t, c)
 	if _, err := verifyBackup(file, trust); err != nil {
 		t.Fatal(err)
 	}
 	ending := len("sha256 ") + 64 + 1
-	mended := func(b []byte) []byte {
+	fixChecksum := func(b []byte) []byte {
 		body := b[:len(b)-ending]
 		return fmt.Appendf(bytes.Clone(body), "sha256 %x\n", sha256.Sum256(body))
 	}
@@ -214,7 +214,7 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 			t.Fatalf("byte %d of %d changed: verified", at, len(file))
 		}
 		if at < len(file)-ending {
-			if _, err := verifyBackup(mended(bad), trust); err == nil {
+			if _, err := verifyBackup(fixChecksum(bad), trust); err == nil {
 				t.Fatalf("byte %d of %d changed and the checksum mended: verified", at, len(file))
 			}
 		}
@@ -233,7 +233,7 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 		default:
 			continue
 		}
-		if _, err := verifyBackup(mended(bad), trust); err == nil {
+		if _, err := verifyBackup(fixChecksum(bad), trust); err == nil {
 			t.Fatalf("%q for %q in the proof: verified", file[at-10:at+10], bad[at-10:at+10])
 		}
 	}
@@ -253,9 +253,9 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 }
 
 // A rejected restore leaves no files behind.
-func TestRestoreRefuses(t *testing.T) {
+func TestRestoreRejects(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2})
 	first, trust := backedUp(t, c)
 	file, _ := backedUp(t, c)
 	report, err := verifyBackup(file, trust)
@@ -335,8 +335,8 @@ func TestRestoreRefuses(t *testing.T) {
 		t.Error("a node that runs may be overwritten")
 	}
 
-	// A backup as new as the checkpoint needs no waiver. For an older one, the loss is counted and
-	// audited.
+	// A backup that is as new as the given audit checkpoint can be restored without a waiver for
+	// lost records. If the backup is older, the number of lost records is audited.
 	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) {
 		r.Waiver, r.Checkpoint = "", head
 	}); err != nil {
@@ -380,7 +380,7 @@ func withMAC(t *testing.T, file []byte) []byte {
 // A restore that was interrupted while moving its files restarts from the beginning.
 func TestInterruptedRestore(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 1, Threshold: 1})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 1, Threshold: 1})
 	file, trust := backedUp(t, c)
 	report, err := verifyBackup(file, trust)
 	if err != nil {
@@ -441,8 +441,9 @@ func TestBackupNeedsARole(t *testing.T) {
 	}
 }
 
-// After a recovery, a majority of the previous signers is gone. Like an audit export, a backup of
-// the recovered cluster verifies only if the verifier trusts the recovery.
+// After a recovery from quorum loss, a majority of the nodes that signed earlier checkpoints is
+// gone. So a backup of the recovered cluster, like an audit export, verifies only if the verifier
+// explicitly trusts the recovery.
 func TestBackupAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -466,7 +467,7 @@ func TestBackupAfterRecovery(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plan, err := o.Plan(recovery.Request{GiveUp: lost, By: "alice", Reason: "fire"})
+	plan, err := o.Plan(recovery.Request{Abandon: lost, By: "alice", Reason: "fire"})
 	if err == nil {
 		err = o.Apply(t.Context(), plan, time.Now())
 	}

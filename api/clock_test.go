@@ -20,7 +20,7 @@ func TestCorrectTime(t *testing.T) {
 	c.Await("cluster time to follow", func() bool { return c.Leader().Store().Time() >= ahead })
 	clock.Advance(-30 * time.Hour)
 
-	operator := c.Login("alice") // the first token has expired according to the wrong time
+	operator := c.Login("alice") // log in again: the first token expired when cluster time jumped ahead
 	out, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{Reason: "bad time server"})
 	if err != nil {
 		t.Fatal(err)
@@ -30,16 +30,16 @@ func TestCorrectTime(t *testing.T) {
 		t.Errorf("cluster time went from %v to %v", time.UnixMilli(out.GetBeforeUnixMs()),
 			time.UnixMilli(out.GetNowUnixMs()))
 	}
-	operator = c.Login("alice") // the second token was issued at the wrong time
+	operator = c.Login("alice") // log in again: the second token was issued while cluster time was wrong
 	if _, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{}); err == nil ||
 		!strings.Contains(err.Error(), "nothing to correct") {
 		t.Errorf("cluster time that is right: %v", err)
 	}
 }
 
-// Setting cluster time back does not make a sealed value decryptable again if it was revoked or had
-// expired, or if its key had expired.
-func TestCorrectionOpensNoSealedValue(t *testing.T) {
+// Setting cluster time back does not make an encrypted variable decryptable again if it was revoked
+// or had expired, or if its key had expired.
+func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	t.Parallel()
 	ctx, clock := t.Context(), &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
@@ -55,14 +55,14 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 			Vault: "ml", Name: "train", KeepSeconds: 300,
 		}))
 	}
-	brief := func() string { return sealUntil(t, p.key("train"), "A", "x", time.Now().Add(5*time.Minute).Unix()) }
+	brief := func() string { return encryptUntil(t, p.key("train"), "A", "x", time.Now().Add(5*time.Minute).Unix()) }
 	c.Vault("ml")
 	p.train = c.Workload("train", "")
 	p.create("train", "train")
 	p.mustSet("train", "A")
-	ofOldKey := p.seal("train", "A", "x")
+	ofOldKey := p.encrypt("train", "A", "x")
 	rotate()
-	revoked, expired, lasting := brief(), brief(), p.seal("train", "A", "x")
+	revoked, expired, lasting := brief(), brief(), p.encrypt("train", "A", "x")
 	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{
 		Vault: "ml", Name: "train", Encrypted: revoked,
 	}))
@@ -73,10 +73,10 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	must(c.Engineer.Cluster().CorrectTime(ctx, &hizov1.CorrectTimeRequest{}))
 
 	const denied = hizov1.ReasonPermissionDenied
-	p.refused("revoked", p.train, sealed("A", revoked), denied, "counts as expired")
-	p.refused("expired", p.train, sealed("A", expired), denied, "counts as expired")
-	p.refused("its key had ended", p.train, sealed("A", ofOldKey), denied, "expired at")
+	p.rejected("revoked", p.train, encrypted("A", revoked), denied, "counts as expired")
+	p.rejected("expired", p.train, encrypted("A", expired), denied, "counts as expired")
+	p.rejected("its key had ended", p.train, encrypted("A", ofOldKey), denied, "expired at")
 	rotate()
-	must(fetch(ctx, p.train, sealed("A", lasting)))
-	must(fetch(ctx, p.train, sealed("A", brief())))
+	must(fetch(ctx, p.train, encrypted("A", lasting)))
+	must(fetch(ctx, p.train, encrypted("A", brief())))
 }

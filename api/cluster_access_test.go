@@ -81,9 +81,9 @@ func (c *ceremony) enroll(user string) (*hizov1.LoginResponse, error) {
 	})
 }
 
-// When no SecurityEngineer can log in, a threshold of key holders can admit one. That survives a
-// leader change and interference by others, and is audited.
-func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
+// When no SecurityEngineer can log in, a threshold of key holders can approve the enrollment of
+// one. The procedure is audited, and survives a leader change and interference by other callers.
+func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
@@ -92,10 +92,10 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("%d approvals, the code works: %t", have, works)
 	}
 	if have, _, works := right.approve(0); have != 1 || works {
-		t.Errorf("one operator twice: %d approvals, the code works: %t", have, works)
+		t.Errorf("one key holder twice: %d approvals, the code works: %t", have, works)
 	}
 	if _, err := right.enroll("mallory"); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
-		t.Errorf("one operator is enough: %v", err)
+		t.Errorf("one key holder is enough: %v", err)
 	}
 
 	// A caller without a share can't approve. A key holder who approves a different code does not
@@ -114,7 +114,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Fatal(err)
 	}
 	if have, _, works := right.approve(1); have != 2 || !works {
-		t.Fatalf("two operators: %d approvals, the code works: %t", have, works)
+		t.Fatalf("two key holders: %d approvals, the code works: %t", have, works)
 	}
 	if have, _, works := right.approve(1); have != 2 || !works {
 		t.Errorf("a retry: %d approvals, the code works: %t", have, works)
@@ -159,7 +159,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		}
 		defer cl.Close()
 		me, err := cl.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
-		if err != nil || strings.Contains(notice, "operators 1, 2 let a new SecurityEngineer in") != told {
+		if err != nil || strings.Contains(notice, "key holders 1, 2 let a new SecurityEngineer in") != told {
 			t.Errorf("%s is told %q, %v", me.GetPrincipal(), notice, err)
 		}
 	}
@@ -167,7 +167,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 
 // Approvals expire, because a key holder may have changed their mind, or the missing
 // SecurityEngineer may have returned.
-func TestOperatorsApprovalsEnd(t *testing.T) {
+func TestKeyHoldersApprovalsExpire(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}})
@@ -206,7 +206,7 @@ func TestEveryCallBringsTheNotice(t *testing.T) {
 		errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte(apitest.Password)})))
 	check("a failed login", false,
 		errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte("a wrong password")})))
-	check("a refused call", true, errorOf(cl.Identities().ListUsers(ctx, &hizov1.ListIdentitiesRequest{})))
+	check("a rejected call", true, errorOf(cl.Identities().ListUsers(ctx, &hizov1.ListIdentitiesRequest{})))
 	stream, err := cl.Audit().Export(ctx, &hizov1.ExportRequest{})
 	if err != nil {
 		t.Fatal(err)

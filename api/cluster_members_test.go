@@ -157,8 +157,8 @@ func TestLastNodeIsNotQuarantined(t *testing.T) {
 	}
 }
 
-// Two Operators concurrently remove different nodes of a three-node cluster. Each removal relies on
-// the other's node for quorum, so one of them must be rejected.
+// Two Operators concurrently remove different nodes of a three-node cluster. Each removal relies
+// on the other's node for quorum, so one of them must be rejected.
 func TestTwoRemovalsAtOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -99,32 +99,35 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Fatal(err)
 	}
 	identities := []age.Identity{classic, hybrid, third}
-	operators := []string{classic.Recipient().String(), hybrid.Recipient().String(), third.Recipient().String()}
+	keyHolders := []string{classic.Recipient().String(), hybrid.Recipient().String(), third.Recipient().String()}
 	good := func() *hizov1.InitRequest {
-		return &hizov1.InitRequest{BootstrapToken: token, Name: "prod", Operators: operators, Threshold: 2, Link: true}
+		return &hizov1.InitRequest{
+			BootstrapToken: token, Name: "prod", KeyHolders: keyHolders, Threshold: 2, Link: true,
+		}
 	}
 	bad := map[string]struct {
 		change func(*hizov1.InitRequest)
 		reason string
 	}{
-		"token":        {func(r *hizov1.InitRequest) { r.BootstrapToken += "x" }, hizov1.ReasonUnauthenticated},
-		"no token":     {func(r *hizov1.InitRequest) { r.BootstrapToken = "" }, hizov1.ReasonUnauthenticated},
-		"no operators": {func(r *hizov1.InitRequest) { r.Operators = nil }, hizov1.ReasonInvalid},
-		"threshold 0":  {func(r *hizov1.InitRequest) { r.Threshold = 0 }, hizov1.ReasonInvalid},
-		"threshold 4":  {func(r *hizov1.InitRequest) { r.Threshold = 4 }, hizov1.ReasonInvalid},
+		"token":          {func(r *hizov1.InitRequest) { r.BootstrapToken += "x" }, hizov1.ReasonUnauthenticated},
+		"no token":       {func(r *hizov1.InitRequest) { r.BootstrapToken = "" }, hizov1.ReasonUnauthenticated},
+		"no key holders": {func(r *hizov1.InitRequest) { r.KeyHolders = nil }, hizov1.ReasonInvalid},
+		"threshold 0":    {func(r *hizov1.InitRequest) { r.Threshold = 0 }, hizov1.ReasonInvalid},
+		"threshold 4":    {func(r *hizov1.InitRequest) { r.Threshold = 4 }, hizov1.ReasonInvalid},
 		"same key twice": {
-			func(r *hizov1.InitRequest) { r.Operators = []string{operators[0], operators[0]} }, hizov1.ReasonInvalid,
+			func(r *hizov1.InitRequest) { r.KeyHolders = []string{keyHolders[0], keyHolders[0]} }, hizov1.ReasonInvalid,
 		},
 		"not a recipient": {
-			func(r *hizov1.InitRequest) { r.Operators = []string{"age1nonsense", operators[0]} }, hizov1.ReasonInvalid,
+			func(r *hizov1.InitRequest) { r.KeyHolders = []string{"age1nonsense", keyHolders[0]} },
+			hizov1.ReasonInvalid,
 		},
 		"an identity": {
 			func(r *hizov1.InitRequest) {
-				r.Operators = []string{classic.String(), operators[1]}
+				r.KeyHolders = []string{classic.String(), keyHolders[1]}
 			}, hizov1.ReasonInvalid,
 		},
 		"two in one": {func(r *hizov1.InitRequest) {
-			r.Operators = []string{operators[0] + "\n" + operators[1], operators[2]}
+			r.KeyHolders = []string{keyHolders[0] + "\n" + keyHolders[1], keyHolders[2]}
 		}, hizov1.ReasonInvalid},
 		"name": {func(r *hizov1.InitRequest) { r.Name = "PROD " }, hizov1.ReasonInvalid},
 	}
@@ -152,7 +155,7 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Errorf("trust: %v", err)
 	}
 	texts := make([]string, len(identities))
-	for i, file := range out.GetOperatorShares() {
+	for i, file := range out.GetKeyHolderShares() {
 		if bytes.Contains(file, []byte("hizoshare")) {
 			t.Fatal("a share is readable")
 		}
@@ -165,7 +168,7 @@ func TestInitAndUnseal(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), identities[(i+1)%3]); err == nil {
-			t.Error("another operator opens the share")
+			t.Error("another key holder opens the share")
 		}
 		if _, err := shares.ParseText(string(text)); err != nil {
 			t.Fatal(err)
@@ -232,7 +235,7 @@ func TestInitAndUnseal(t *testing.T) {
 	unseal := func(text string) (*hizov1.UnsealResponse, error) {
 		return cl.Unseal(ctx, &hizov1.UnsealRequest{Share: text})
 	}
-	_, other, others, err := shares.Split([16]byte{1}, shares.OperatorSet, 2, 3)
+	_, other, others, err := shares.Split([16]byte{1}, shares.KeyHolderSet, 2, 3)
 	if err != nil {
 		t.Fatal(err, other)
 	}
@@ -264,8 +267,8 @@ func TestInitAndUnseal(t *testing.T) {
 		&hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("the old token after the unsealing: %v", err)
 	}
-	// Rejections while sealed are audited after unsealing.
-	c.Await("the refused shares", func() bool {
+	// Requests that the node rejected while it was sealed are audited after it is unsealed.
+	c.Await("the rejected shares", func() bool {
 		store := n.Store()
 		count := uint32(0)
 		for rec, err := range store.AuditRecords(0, store.AuditSize()) {
@@ -284,7 +287,7 @@ func TestFollowersSendToTheLeader(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	leader := c.Leader()
-	caughtUp(c) // a node shows its full status only for a token that it knows
+	caughtUp(c) // a node returns its full status only after it has replicated the caller's token
 	for _, n := range c.Nodes {
 		conn := dial(t, c, n.ID)
 		out, err := hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, c.Engineer.Token),
@@ -407,8 +410,9 @@ func TestMembership(t *testing.T) {
 	}
 }
 
-// A follower's rejections are audited shortly afterwards through the leader, and name the node.
-func TestFollowersRefusalsAreRecorded(t *testing.T) {
+// Requests that a follower rejects are audited shortly afterward through the leader. The audit
+// records name the follower.
+func TestFollowersDenialsAreRecorded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	leader := c.Leader()
@@ -424,7 +428,7 @@ func TestFollowersRefusalsAreRecorded(t *testing.T) {
 	if _, err := api.Unseal(t.Context(), &hizov1.UnsealRequest{Share: "not a share"}); err == nil {
 		t.Fatal("a share of nothing was taken")
 	}
-	for action, detail := range map[string]string{"authenticate": "no valid token", "cluster.unseal": "share refused"} {
+	for action, detail := range map[string]string{"authenticate": "no valid token", "cluster.unseal": "share rejected"} {
 		c.Await(action+" on record", func() bool {
 			store := leader.Store()
 			for rec, err := range store.AuditRecords(0, store.AuditSize()) {

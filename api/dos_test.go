@@ -58,15 +58,15 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 		}
 		list = append(list, s)
 	}
-	// The node reads a connection's headers in order, so a response shows that it has seen the
-	// earlier ones.
+	// The node reads a connection's requests in order, so a response to this health check shows
+	// that it has seen the earlier calls.
 	_, _ = grpc_health_v1.NewHealthClient(conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	return list
 }
 
 // Calls from a few addresses that never send a message can't take the slots of other
 // unauthenticated clients, health probes or key holders.
-func TestSilentCallsStopNobody(t *testing.T) {
+func TestIdleCallsBlockNoClient(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{UnauthenticatedCalls: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
 	ctx, leader := t.Context(), c.Leader().ID
@@ -101,7 +101,7 @@ func TestSilentCallsStopNobody(t *testing.T) {
 			t.Errorf("%s: unseal: %v", who, err)
 		}
 	}
-	c.Await("a count of what was refused", func() bool {
+	c.Await("a count of what was rejected", func() bool {
 		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 300
 	})
 	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "anonymous", Action: "authenticate"})
@@ -203,7 +203,7 @@ func TestIdleConnectionsGiveWay(t *testing.T) {
 			t.Errorf("%s: %v", addr, err)
 		}
 	}
-	c.Await("a count of what was refused", func() bool {
+	c.Await("a count of what was rejected", func() bool {
 		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 80
 	})
 }
@@ -216,7 +216,7 @@ func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint3
 }
 
 // rawCalls starts n calls with one DATA frame each, and gives the node no flow-control window for
-// responses. The channel is closed with the connection.
+// responses. The returned channel is closed when the connection closes.
 func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byte, flags byte, n int) <-chan struct{} {
 	t.Helper()
 	roots := x509.NewCertPool()
@@ -266,7 +266,7 @@ func TestHalfMessages_Slow(t *testing.T) {
 	bob := c.User("bob")
 	announce(t, c, bob.Token, hizov1.SecretService_Put_FullMethodName, 1<<20, 100)
 	server := c.Server(c.Leader().ID)
-	c.Await("a count of what was refused", func() bool {
+	c.Await("a count of what was rejected", func() bool {
 		return counted(t, c, "user/bob", "authenticate", fsm.Failed) >= 90
 	})
 	if held := server.Hooks().Incoming(); held > 4<<20 {
@@ -316,7 +316,7 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 		}
 	}
 	if records > 40 || size > records*400 {
-		t.Errorf("300 attempts are %d records with %d bytes of private parts", records, size)
+		t.Errorf("300 attempts are %d records with %d bytes of encrypted parts", records, size)
 	}
 	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "anonymous", Action: "login"})
 	if err != nil {
@@ -366,9 +366,9 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 	})
 }
 
-// A call whose deadline has passed on arrival is rejected like any other. Anyone can send one while
-// all slots are taken.
-func TestRefusalOfACallWithoutTime(t *testing.T) {
+// While all slots are taken, anyone can send a call whose deadline has already passed. The node
+// must reject it like any other call that gets no slot.
+func TestRejectionOfACallWithoutTime(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Health: 8}))
 	ctx, leader := t.Context(), c.Leader().ID
@@ -421,7 +421,7 @@ func TestRunningCeremonyIsNotPushedOut(t *testing.T) {
 		}
 	}
 	if err := context.Cause(unseal); err != nil {
-		t.Errorf("silent calls ended the call of an operator: %v", err)
+		t.Errorf("silent calls canceled the call of a key holder: %v", err)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/api/server"
 	authservice "github.com/hizo/hizo/api/service/auth"
 	"github.com/hizo/hizo/api/service/secret"
@@ -57,8 +58,10 @@ func BenchmarkRevealGate(b *testing.B) {
 	}
 	var env server.Environment
 	s := server.New(server.Config{
-		Node:     &canned{Node: c.Leader().Node},
-		Limits:   Limits{Principal: limit.Rate{Every: 1, Burst: 1 << 30}},
+		Node: &canned{Node: c.Leader().Node},
+		Limits: Limits{Rates: ratelimit.Config{
+			Principal: limit.Rate{Every: 1, Burst: 1 << 30},
+		}},
 		Register: func(_ grpc.ServiceRegistrar, e server.Environment) { env = e },
 	})
 	defer s.Shutdown(context.Background())

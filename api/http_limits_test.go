@@ -31,8 +31,8 @@ func (w web) raw(text string, protos ...string) (*tls.Conn, *bufio.Reader) {
 	return conn, bufio.NewReader(conn)
 }
 
-// head returns the request line and headers of an HTTP/1.1 request. Each extra header in further
-// must end with a line break.
+// head returns the request line and headers of an HTTP/1.1 request. The `further` argument holds
+// extra headers, each ending with a line break.
 func (w web) head(path string, length int, further string) string {
 	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n%s\r\n", path, w.token, length, further)
 }
@@ -74,7 +74,7 @@ func httpLimitsSizes(w web, vault string) {
 	}
 }
 
-func httpRefusesSmuggling(w web) {
+func httpRejectsSmuggling(w web) {
 	// The server may send its SETTINGS frame before it sees the wrong preface (RFC 9113, section
 	// 3.4).
 	if _, responses := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2",
@@ -138,7 +138,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		loggedIn.events("prefix=ml"), web{t: t, c: c, token: loggedIn.token, h2: true}.events("prefix=ml"),
 	}
 	_, malformed := loggedIn.deaf(1, []byte("\x00\x02te\x04gzip")...)
-	refusal := func(why string) string { return why + ": try again later" }
+	rejection := func(why string) string { return why + ": try again later" }
 
 	t.Run("slow senders", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.1"}
@@ -150,14 +150,14 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 			w.must(err)
 			bodies = append(bodies, responses)
 		}
-		w.post(whoPath, "{}").is(429, "message", refusal(gate.TooManyCalls))
+		w.post(whoPath, "{}").is(429, "message", rejection(gate.TooManyCalls))
 		w.get("/v1/sys/health").is(200)
 		w.token, w.h2 = loggedIn.token, true
 		w.post(whoPath, "{}").is(200)
 		never, _ := io.Pipe()
-		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TimedOut))
+		w.read(w.open("POST", putPath, never)).is(429, "message", rejection(gate.TimedOut))
 		for _, responses := range bodies {
-			w.next(responses).is(429, "errors.0", refusal(gate.TimedOut))
+			w.next(responses).is(429, "errors.0", rejection(gate.TimedOut))
 			w.rest(responses)
 		}
 		w.rest(headers)
@@ -170,7 +170,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	t.Run("memory for bodies", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.2"}
 		conn, responses := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
-		w.next(responses).is(429, "message", refusal(gate.TooManyBytes))
+		w.next(responses).is(429, "message", rejection(gate.TooManyBytes))
 		w.must(conn.Close())
 		conn, _ = loggedIn.raw(loggedIn.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
 		c.Await("the body to count", func() bool { return server.Hooks().Incoming() >= 1<<20 })
@@ -233,8 +233,9 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	}
 }
 
-// In HTTP/2 a request can announce an empty body and stay open. By then its call has released its
-// slot and its timeout.
+// An HTTP/2 request can announce an empty body and then keep its stream open. The server must
+// respond without waiting for the stream to end, because such a wait would be limited by neither a
+// call slot nor a timeout.
 func httpAwaitsNoEmptyBody(w web) {
 	headers := []byte{0x83, 0x87} // POST, https
 	for _, h := range [][2]string{{
@@ -249,7 +250,8 @@ func httpAwaitsNoEmptyBody(w web) {
 	w.frame(frames, headersFrame)
 }
 
-// The body has a syntax error, so the response shows whether the server decoded it.
+// The request body has a syntax error. So status 400 shows that the server decoded the body, and
+// 401 shows that it rejected the caller first.
 func httpDecodesLargeBodiesAfterLogin(w web) {
 	body := strings.Repeat(" ", 20<<10) + "{"
 	w.post(putPath, body).is(400)

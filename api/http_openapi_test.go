@@ -75,7 +75,7 @@ func httpFitsOpenAPI(w web) {
 		caller := w
 		if !hizov1.Repeatable(path) ||
 			strings.Contains(path, "ClusterService") && path != hizov1.ClusterService_Status_FullMethodName {
-			caller.token = "" // so that the cluster stays as it is
+			caller.token = "" // call without a token, so that the call cannot change the cluster
 		}
 		a := caller.post(path, "{"+strings.Join(members, ",")+"}")
 		schema := dig(doc, "components", "schemas", "Error")

@@ -191,7 +191,7 @@ func TestHTTP_Slow(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]func(web){
-		"openapi": httpFitsOpenAPI, "curl": httpExamples, "grpc": httpTakesGRPC, "smuggling": httpRefusesSmuggling,
+		"openapi": httpFitsOpenAPI, "curl": httpExamples, "grpc": httpTakesGRPC, "smuggling": httpRejectsSmuggling,
 		"empty": httpAwaitsNoEmptyBody, "large": httpDecodesLargeBodiesAfterLogin,
 	} {
 		t.Run(name, func(t *testing.T) { test(web{t: t, c: c, token: c.Engineer.Token}) })

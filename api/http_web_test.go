@@ -83,11 +83,11 @@ func TestWebPort(t *testing.T) {
 		}
 		return string(body)
 	}
-	token, refused := send(false, "POST /login HTTP/1.1"), "reason "+hizov1.ReasonUnauthenticated+"."
+	token, rejected := send(false, "POST /login HTTP/1.1"), "reason "+hizov1.ReasonUnauthenticated+"."
 	for name, test := range map[string]struct{ request, want string }{
 		"a stream with a session":              {"GET / HTTP/1.1\nToken: " + token, "reason ."},
-		"a token of the clients' port":         {"GET / HTTP/1.1\nToken: " + c.Engineer.Token, refused},
-		"a cookie that the page does not pass": {"GET / HTTP/1.1\nCookie: __Host-hizo=" + token, refused},
+		"a token of the clients' port":         {"GET / HTTP/1.1\nToken: " + c.Engineer.Token, rejected},
+		"a cookie that the page does not pass": {"GET / HTTP/1.1\nCookie: __Host-hizo=" + token, rejected},
 		"too large":                            {"POST / HTTP/1.1\nContent-Length: 9000000", "413 nosniff"},
 		"a body that never comes":              {"POST / HTTP/1.1\nContent-Length: 9", "503 nosniff"},
 		"far away without TLS":                 {"GET / HTTP/1.1", "no response"},

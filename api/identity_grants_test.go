@@ -219,11 +219,13 @@ func TestDormantGrantsAreListed(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	m := startLeaver(t, c)
 	want := kindsOf(grantsOf(t, c, "mallory"))
-	// A retry of the login gets a new token.
+	// The secret ID must stay listed after this logout, because a retry of its login would get a
+	// new token.
 	if _, err := m.bySecretID.Auth().Logout(t.Context(), &hizov1.LogoutRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	// The password works again when somebody enables the user.
+	// The password must stay listed while its user is disabled, because it works again if the user
+	// is enabled.
 	if _, err := m.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "dave"}); err != nil {
 		t.Fatal(err)
 	}

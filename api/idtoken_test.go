@@ -86,7 +86,7 @@ func (s *idSite) token(who *apitest.Session, audience string) (string, error) {
 	return string(token.Reveal()), nil
 }
 
-func (s *idSite) refuses(what string, who *apitest.Session, audience, reason string) {
+func (s *idSite) rejects(what string, who *apitest.Session, audience, reason string) {
 	s.t.Helper()
 	if _, err := s.token(who, audience); apitest.Reason(err) != reason {
 		s.t.Errorf("%s: got %v, want %s", what, err, reason)
@@ -105,7 +105,7 @@ func (s *idSite) verify(token, audience string, later time.Duration) (*oidc.IDTo
 func TestIDTokensPassRealVerifiers(t *testing.T) {
 	t.Parallel()
 	s, ctx := startIDSite(t, 3), t.Context()
-	s.refuses("before the key is published", s.job, "cloud", hizov1.ReasonNotFound)
+	s.rejects("before the key is published", s.job, "cloud", hizov1.ReasonNotFound)
 	s.publish()
 	s.Kill(s.Leader()) // another node signs with the same key
 	token := must(s.token(s.job, "cloud"))
@@ -146,13 +146,13 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	s, ctx := startIDSite(t, 1), t.Context()
 	s.publish()
 	const denied = hizov1.ReasonPermissionDenied
-	s.refuses("another audience", s.job, "Cloud", denied)
-	s.refuses("an audience that would change the record", s.job, "cloud;x", hizov1.ReasonInvalid)
-	s.refuses("a SecurityEngineer", s.Engineer, "cloud", denied)
+	s.rejects("another audience", s.job, "Cloud", denied)
+	s.rejects("an audience that would change the record", s.job, "cloud;x", hizov1.ReasonInvalid)
+	s.rejects("a SecurityEngineer", s.Engineer, "cloud", denied)
 	outsider := s.Workload("other", "")
-	s.refuses("no pipeline", outsider, "cloud", denied)
+	s.rejects("no pipeline", outsider, "cloud", denied)
 	s.pipeline("other")
-	s.refuses("another pipeline", outsider, "cloud", denied)
+	s.rejects("another pipeline", outsider, "cloud", denied)
 	for _, who := range []*apitest.Session{s.job, s.User("olga", "PipelineOwner", "Operator", "Auditor")} {
 		_, put := who.IDTokens().PutIDProvider(ctx, &hizov1.PutIDProviderRequest{Url: s.web.URL})
 		_, publish := who.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{})
@@ -176,13 +176,13 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 
 	must(s.Engineer.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "train"}))
 	s.pipeline("train")
-	s.refuses("a new pipeline with the old name", s.job, "cloud", denied)
+	s.rejects("a new pipeline with the old name", s.job, "cloud", denied)
 	must(0, s.allow(s.Engineer))
 	must(s.token(s.job, "cloud"))
 	must(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "stop", Text: `forbid (principal == Hizo::Workload::"train", action == Hizo::Action::"open", resource);`,
 	}))
-	s.refuses("a policy forbids it", s.job, "cloud", denied)
+	s.rejects("a policy forbids it", s.job, "cloud", denied)
 
 	copied, _ := s.Leader().Store().IDAudiences("ml", "train")
 	copied.Pipeline = "other"
@@ -245,12 +245,12 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	expect(day, 0, "signing")
 
 	must(s.Engineer.IDTokens().RotateIDKey(ctx, &hizov1.RotateIDKeyRequest{}))
-	// report that no key files were written
+	// Tell the cluster that no key files were written.
 	must(s.Engineer.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{}))
 	expect(3*day, 0, "signing waiting")
 
 	must(s.Engineer.IDTokens().RotateIDKey(ctx, &hizov1.RotateIDKeyRequest{Now: true}))
-	s.refuses("after the keys were dropped", s.job, "cloud", hizov1.ReasonNotFound)
+	s.rejects("after the keys were dropped", s.job, "cloud", hizov1.ReasonNotFound)
 	s.publish()
 	if _, err := s.verify(token, "cloud", 0); err == nil {
 		t.Error("a dropped key still verifies")

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A binding that is safe with a private issuer would admit outsiders if the issuer were changed to
-// a multi-tenant one, so that change is rejected.
+// A claim binding that is safe with a private issuer could admit outsiders with a multi-tenant
+// issuer. So the issuer of such a binding cannot be changed to a multi-tenant one.
 func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -133,7 +133,7 @@ func TestWorkloadIdentity(t *testing.T) {
 		}
 	})
 
-	t.Run("refused", func(t *testing.T) {
+	t.Run("rejected", func(t *testing.T) {
 		other := issuertest.New(t)
 		other.Rotate("rsa-1", true)
 		claims := func(changes map[string]any) string { return c.GitHub(c.audience, changes) }
@@ -345,7 +345,7 @@ func rs512(t *testing.T, c *ci) string {
 }
 
 // While one issuer hangs, logins through other issuers and logins of users still succeed.
-func TestUnreachableIssuerStallsNobody(t *testing.T) {
+func TestUnreachableIssuerStallsNoClient(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
 	c.User("bob")

@@ -236,16 +236,16 @@ func TestKeySchedules_Slow(t *testing.T) {
 	}
 	// If the cluster does not know the key holders' age recipients, a scheduled rotation creates no
 	// new shares, and the schedule continues.
-	if _, err := set("operator-shares", &hizov1.KeySchedule{EverySeconds: 60}); err != nil {
+	if _, err := set("key-holder-shares", &hizov1.KeySchedule{EverySeconds: 60}); err != nil {
 		t.Fatal(err)
 	}
-	first, _ := store.KeyRotation("operator-shares")
+	first, _ := store.KeyRotation("key-holder-shares")
 	clock.Advance(61 * time.Second)
 	c.Await("the schedule to move on", func() bool {
-		k, _ := store.KeyRotation("operator-shares")
+		k, _ := store.KeyRotation("key-holder-shares")
 		return k.Next > first.Next
 	})
-	if next, _ := store.OperatorSets(); next != nil {
+	if next, _ := store.KeyHolderSets(); next != nil {
 		t.Error("shares for nobody")
 	}
 	list, err := c.Engineer.Keys().ListKeyRotations(t.Context(), &hizov1.ListKeyRotationsRequest{})
@@ -274,7 +274,7 @@ func decryptShare(t *testing.T, file []byte, identity age.Identity) shares.Share
 // New key shares become active once their holders have proven that they can decrypt them. Until
 // then, or if the rotation is aborted, the old shares unseal the cluster. Afterwards the old shares
 // are useless, and the root key is rotated.
-func TestOperatorSharesRotation(t *testing.T) {
+func TestKeyHolderSharesRotation(t *testing.T) {
 	t.Parallel()
 	// three key holders, with an unseal threshold of two
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
@@ -291,16 +291,16 @@ func TestOperatorSharesRotation(t *testing.T) {
 	keys := c.Engineer.Keys()
 	ctx := t.Context()
 	if _, err := keys.Rotate(ctx,
-		&hizov1.RotateRequest{Subject: "operator-shares"}); apitest.Reason(err) != hizov1.ReasonInvalid {
-		t.Errorf("shares for operators whom nobody knows: %v", err)
+		&hizov1.RotateRequest{Subject: "key-holder-shares"}); apitest.Reason(err) != hizov1.ReasonInvalid {
+		t.Errorf("shares for key holders whom nobody knows: %v", err)
 	}
 	operator := c.User("olga", "Operator")
-	ask := &hizov1.RotateRequest{Subject: "operator-shares", Operators: recipients, Threshold: 2}
+	ask := &hizov1.RotateRequest{Subject: "key-holder-shares", KeyHolders: recipients, Threshold: 2}
 	if _, err := operator.Keys().Rotate(ctx, ask); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
-		t.Errorf("an Operator chooses the operators: %v", err)
+		t.Errorf("an Operator chooses the key holders: %v", err)
 	}
 	if _, err := keys.Rotate(ctx, &hizov1.RotateRequest{
-		Subject: "operator-shares", Operators: recipients, Threshold: 4,
+		Subject: "key-holder-shares", KeyHolders: recipients, Threshold: 4,
 	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("4 of 3: %v", err)
 	}
@@ -326,7 +326,9 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	offered, dropped := client.WithRequestID(ctx, client.NewRequestID()), client.WithRequestID(ctx,
 		client.NewRequestID())
-	for range 2 { // a retry after a lost response finds what the first request created
+	// the second request simulates a retry after a lost response, and gets what the first one
+	// created
+	for range 2 {
 		if _, err := keys.Rotate(offered, ask); err != nil {
 			t.Fatal(err)
 		}
@@ -335,14 +337,14 @@ func TestOperatorSharesRotation(t *testing.T) {
 		t.Errorf("a second set beside the first: %v", err)
 	}
 	for range 2 {
-		if _, err := keys.AbortOperatorShares(dropped, &hizov1.AbortOperatorSharesRequest{}); err != nil {
+		if _, err := keys.AbortKeyHolderShares(dropped, &hizov1.AbortKeyHolderSharesRequest{}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if _, err := keys.Rotate(ctx, ask); err != nil {
 		t.Fatal(err)
 	}
-	out, err := operator.Keys().OperatorShares(ctx, &hizov1.OperatorSharesRequest{})
+	out, err := operator.Keys().KeyHolderShares(ctx, &hizov1.KeyHolderSharesRequest{})
 	if err != nil || out.GetInForce() || len(out.GetShares()) != 3 || out.GetNeeded() != 3 {
 		t.Fatalf("%v, %v", out, err)
 	}
@@ -350,7 +352,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 	for i, share := range out.GetShares() {
 		fresh = append(fresh, decryptShare(t, share.GetFile(), identities[i]))
 		if _, err := age.Decrypt(armor.NewReader(bytes.NewReader(share.GetFile())), identities[(i+1)%3]); err == nil {
-			t.Errorf("operator %d can read another's share", i+1)
+			t.Errorf("key holder %d can read another's share", i+1)
 		}
 	}
 	if err := unseal(c.Shares[:2]...); err != nil {
@@ -362,9 +364,9 @@ func TestOperatorSharesRotation(t *testing.T) {
 	if err := unseal(c.Shares[1:]...); err != nil {
 		t.Fatal(err)
 	}
-	confirm := func(i int, code []byte) (*hizov1.OperatorSharesResponse, error) {
-		return operator.Keys().ConfirmOperatorShare(ctx,
-			&hizov1.ConfirmOperatorShareRequest{Operator: uint32(i + 1), Code: code})
+	confirm := func(i int, code []byte) (*hizov1.KeyHolderSharesResponse, error) {
+		return operator.Keys().ConfirmKeyHolderShare(ctx,
+			&hizov1.ConfirmKeyHolderShareRequest{KeyHolder: uint32(i + 1), Code: code})
 	}
 	code := func(s shares.Share) []byte {
 		b, err := s.Confirmation()
@@ -380,7 +382,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	was, _ := n.Store().Cluster()
 	for i, share := range fresh {
-		if now, _ := n.Store().Cluster(); !bytes.Equal(now.OperatorDeal, was.OperatorDeal) {
+		if now, _ := n.Store().Cluster(); !bytes.Equal(now.KeyHolderDeal, was.KeyHolderDeal) {
 			t.Fatalf("in force after %d confirmations", i)
 		}
 		if out, err := confirm(i, code(share)); err != nil || len(out.GetShares()[0].GetFile()) != 0 {
@@ -389,7 +391,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	c.Await("the new shares and a new root", func() bool {
 		now, _ := n.Store().Cluster()
-		return !bytes.Equal(now.OperatorDeal, was.OperatorDeal) && now.RootGeneration == was.RootGeneration+1 &&
+		return !bytes.Equal(now.KeyHolderDeal, was.KeyHolderDeal) && now.RootGeneration == was.RootGeneration+1 &&
 			!n.Status().Sealed
 	})
 	if err := unseal(c.Shares[0]); !errors.Is(err, shares.ErrOtherDeal) {
@@ -399,7 +401,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 		t.Fatalf("the new shares: %v", err)
 	}
 	// The cluster now knows the key holders' recipients, so the request can omit them.
-	if _, err := operator.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares"}); err != nil {
-		t.Errorf("the same operators again: %v", err)
+	if _, err := operator.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "key-holder-shares"}); err != nil {
+		t.Errorf("the same key holders again: %v", err)
 	}
 }

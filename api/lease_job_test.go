@@ -47,8 +47,8 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// A workload that gets leases through a policy can't evade the revocation of its pipeline's leases
-// by naming another pipeline.
+// A workload that gets leases through a policy can't escape a revocation of its pipeline's leases
+// by naming another pipeline in its request.
 func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()

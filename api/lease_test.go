@@ -226,7 +226,7 @@ func TestLeases_Slow(t *testing.T) {
 }
 
 // All clocks jump forward while a database user is being created, so the lease expires before it is
-// released. The caller's token stays valid, and a retry gets a new lease.
+// returned to the caller. The caller's token stays valid, and a retry gets a new lease.
 func leaseOverBeforeItsRelease(t *testing.T, l *leases) {
 	var got *issued
 	for name, step := range map[string]func(){
@@ -365,8 +365,8 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		&hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("renewed without a grant: %v", err)
 	}
-	// A pipeline grants the lease roles that it references to its runners, unless a forbid policy
-	// overrides that.
+	// The workloads that run a pipeline may use the lease roles that the pipeline references,
+	// unless a forbid policy denies that.
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "nightly"}))
 	l.must(l.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
 		Vault: "ml", Name: "nightly", Add: []string{"train"},
@@ -526,7 +526,9 @@ func TestLeaseLosesLeaders_Slow(t *testing.T) {
 		}
 		if call == "create" {
 			<-<-lost
-			l.later(6 * time.Minute) // past the first database user's deadline, and its second drop
+			// wait until the first attempt's database user has passed its deadline and has been
+			// dropped a second time
+			l.later(6 * time.Minute)
 			if stage == "after create" && (len(first) != 1 || first[0] == got.username) {
 				t.Errorf("%s: the first try had made %v, the second %s", stage, first, got.username)
 			}
@@ -590,21 +592,21 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 		t.Errorf("a lease at a server that is down: %v", err)
 	}
 	// Advance time until the leases are marked irrevocable.
-	l.Await("dead letters", func() bool {
+	l.Await("failed leases", func() bool {
 		l.later(3 * time.Minute)
-		dead, _ := l.Leader().Store().IrrevocableLeases("", 10)
-		return len(dead) >= 3
+		irrevocable, _ := l.Leader().Store().IrrevocableLeases("", 10)
+		return len(irrevocable) >= 3
 	})
 	l.Engineer = l.Login("alice")
 	bob := l.User("bob", "Operator")
-	dead, err := bob.Leases().ListFailed(ctx, &hizov1.ListFailedLeasesRequest{})
-	if err != nil || len(dead.GetLeases()) < 3 || dead.GetLeases()[0].GetState() != "dead" {
-		t.Fatalf("dead letters %v, %v", dead, err)
+	irrevocable, err := bob.Leases().ListFailed(ctx, &hizov1.ListFailedLeasesRequest{})
+	if err != nil || len(irrevocable.GetLeases()) < 3 || irrevocable.GetLeases()[0].GetState() != "failed" {
+		t.Fatalf("failed leases %v, %v", irrevocable, err)
 	}
 	other := l.Workload("other", "")
 	if _, err := other.Leases().ListFailed(ctx,
 		&hizov1.ListFailedLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
-		t.Errorf("a workload sees dead letters: %v", err)
+		t.Errorf("a workload sees failed leases: %v", err)
 	}
 	l.must(bob.Leases().ClearFailed(ctx, &hizov1.FailedLeasesRequest{Ids: []string{down[0].Id}}))
 	if _, err := l.show(down[0].Id); apitest.Reason(err) != hizov1.ReasonNotFound {
@@ -615,7 +617,8 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	if err != nil || out.GetLeases() < 2 {
 		t.Fatalf("retried %v: %v", out, err)
 	}
-	want := []string{down[0].username} // the cleared lease's database user remains, as documented
+	// clearing a lease leaves its database user on the server, as documented
+	want := []string{down[0].username}
 	l.Await("the users at the second server to go", func() bool {
 		l.later(time.Minute)
 		return slices.Equal(second.Query(t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`),
@@ -626,11 +629,11 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 // A database user that the server refuses to drop does not block other revocations.
 func leaseUserWithObjects(t *testing.T, l *leases) {
 	stuck := l.mustIssue()
-	refuse := errors.New("this server's words may hold " + stuck.password)
+	reject := errors.New("this server's words may hold " + stuck.password)
 	for _, g := range l.gates {
 		g.set(g.before, "drop", func(u target.User) error {
 			if u.Name == stuck.username {
-				return refuse
+				return reject
 			}
 			return nil
 		})

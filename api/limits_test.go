@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -219,11 +220,13 @@ func TestRatesAndStreams(t *testing.T) {
 	t.Parallel()
 	const handshake = 2 * time.Second
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{
-		Principal: limit.Rate{Every: time.Hour, Burst: 60},
-		Denials:   limit.Rate{Every: time.Hour, Burst: 3},
-		Anonymous: limit.LimiterConfig{
-			Address: limit.Rate{Every: time.Hour, Burst: 25}, Account: limit.Rate{Every: time.Hour, Burst: 8},
-			Total: limit.Rate{Every: time.Millisecond, Burst: 1000},
+		Rates: ratelimit.Config{
+			Principal: limit.Rate{Every: time.Hour, Burst: 60},
+			Denials:   limit.Rate{Every: time.Hour, Burst: 3},
+			Anonymous: limit.LimiterConfig{
+				Address: limit.Rate{Every: time.Hour, Burst: 25}, Account: limit.Rate{Every: time.Hour, Burst: 8},
+				Total: limit.Rate{Every: time.Millisecond, Burst: 1000},
+			},
 		},
 		Tails: 2, Streams: 4, Handshake: handshake,
 	}})

@@ -94,7 +94,7 @@ func (f *filler) propose(principal string, body fsm.Body) error {
 		Audits: []fsm.Audit{{Action: "fill", Decision: fsm.Allowed}},
 	})
 	if err == nil && r.Code != fsm.CodeOK {
-		err = fmt.Errorf("%T was refused: %v", body, r.Code)
+		err = fmt.Errorf("%T was rejected: %v", body, r.Code)
 	}
 	return err
 }
@@ -233,8 +233,8 @@ func (f *filler) attempt(path string, version int) {
 	}))
 }
 
-// deadLeases creates lease roles, and irrevocable leases of the first role.
-func (f *filler) deadLeases(roles, leases int) {
+// failedLeases creates lease roles, and irrevocable leases of the first role.
+func (f *filler) failedLeases(roles, leases int) {
 	server := padded(0, 800)
 	f.apply(roles, func(i int) fsm.Body {
 		return &fsm.LeaseRolePut{Role: fsm.LeaseRole{

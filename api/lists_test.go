@@ -37,7 +37,8 @@ const (
 	otherKeys  = 8 // number of non-vault key generations in a new cluster
 )
 
-// fullLists fills lists to their limits. A list without a limit gets several pages.
+// fullLists describes how to fill each list to its limit. A list without a limit is filled with
+// several pages of items.
 var fullLists = map[string]struct {
 	fill  func(*filler)
 	lists []fullList
@@ -80,7 +81,7 @@ var fullLists = map[string]struct {
 		{"RotationService.Get", "lagging", ofDB, 1000},
 		{"WatchService.ListConsumers", "consumers", inML, fsm.MaxConsumers},
 	}},
-	"leases": {func(f *filler) { f.deadLeases(150, 2500) }, []fullList{
+	"leases": {func(f *filler) { f.failedLeases(150, 2500) }, []fullList{
 		{"LeaseService.ListRoles", "roles", inML, 150},
 		{"LeaseService.List", "leases", "{}", 2500},
 		{"LeaseService.List", "leases", `{"identity": "user/alice"}`, 2500},
@@ -107,20 +108,20 @@ var shortLists = map[string]string{
 		"ReencryptResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
 	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +
 		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.denials",
-	"the runners of one pipeline":          "CheckPipelineResponse.runners",
-	"a stream sends 256 at a time":         "WatchResponse.events",
-	"one hash for each level of the tree":  "ProveResponse.path",
-	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
-	"at most 200, and three versions":      "DryRunRotationResponse.findings Rotation.server_may_have",
-	"at most 102 for each of two values":   "Rotation.recipients",
-	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
-	"pages like Search; the first 1000":    "WhoResponse.releases WhatResponse.values FollowRotationResponse.consumers",
-	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
-	"the first 100 of each":                "GetIdentityResponse.pipelines GetIdentityResponse.policies GetIdentityResponse.credentials GetIdentityResponse.consumers",
-	"at most 64 keys":                      "SecretMetadata.custom",
-	"seven actions for 16 resources":       "GetPermissionsResponse.items GetPermissionsResponse.Item.actions",
-	"one version of 512 fields":            "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
-	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
+	"the runners of one pipeline":            "CheckPipelineResponse.runners",
+	"a stream sends 256 at a time":           "WatchResponse.events",
+	"one hash for each level of the tree":    "ProveResponse.path",
+	"one for each of at most 32 key holders": "InitResponse.key_holder_shares KeyHolderSharesResponse.shares",
+	"at most 200, and three versions":        "DryRunRotationResponse.findings Rotation.server_may_have",
+	"at most 102 for each of two values":     "Rotation.recipients",
+	"a few for each node":                    "MembersResponse.members StatusResponse.warnings",
+	"pages like Search; the first 1000":      "WhoResponse.releases WhatResponse.values FollowRotationResponse.consumers",
+	"at most 8 versions of 512 fields":       "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
+	"the first 100 of each":                  "GetIdentityResponse.pipelines GetIdentityResponse.policies GetIdentityResponse.credentials GetIdentityResponse.consumers",
+	"at most 64 keys":                        "SecretMetadata.custom",
+	"seven actions for 16 resources":         "GetPermissionsResponse.items GetPermissionsResponse.Item.actions",
+	"one version of 512 fields":              "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
+	"abridged, see fillPolicies":             "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 
 func TestListsReachTheirLimits_Slow(t *testing.T) {
@@ -320,7 +321,7 @@ func fillRotations(f *filler) {
 		Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000},
 	}))
 	f.apply(fsm.MaxRotationRecords, func(i int) fsm.Body {
-		return &fsm.RotationFail{Vault: "ml", Path: "db", Message: padded(i, fsm.MaxRotationText), GiveUp: true}
+		return &fsm.RotationFail{Vault: "ml", Path: "db", Message: padded(i, fsm.MaxRotationText), Abandon: true}
 	})
 	f.consumers("db")
 	f.attempt("db", 2)

@@ -1,10 +1,18 @@
 package api_test
 
 import (
+	"cmp"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
 	"slices"
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -13,10 +21,12 @@ import (
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/lease"
 )
 
 // missingObjects lists, for each request, what the NOT_FOUND error of these RPCs must name. The
-// vault ml, the secret ml/db, the pipeline ml/train and the workload train exist.
+// vault ml, the secret ml/db, the pipeline ml/train and the workload train exist. The test fills
+// in the $PLACEHOLDERS.
 var missingObjects = []struct{ service, methods, request, want string }{
 	{"Secret", "Reveal Versions Delete Undelete Purge", `"vault":"ml","path":"x"`, "secret ml/x"},
 	{"Secret", "Destroy", `"vault":"ml","path":"x","versions":[1]`, "secret ml/x"},
@@ -35,10 +45,12 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Identity", "Stop", `"principal":"workload/x"`, "workload x"},
 	{"Identity", "ListGrants", `"user":"x"`, "user x"},
 	{"Identity", "RevokeGrant", `"user":"alice","grant":"policy/x"`, "policy/x"},
+	{"Identity", "IssueCertificate", `"principal":"workload/x","csr":"$CSR"`, "workload x"},
 	{"Policy", "GetPolicy DeletePolicy", `"name":"x"`, "policy x"},
 	{"Policy", "Who", `"resource":"ml/x"`, "secret ml/x"},
-	{"Cluster", "Quarantine Remove Promote Demote", `"node":"x"`, "node x"},
+	{"Cluster", "Quarantine Remove Promote Demote TransferLeader", `"node":"x"`, "node x"},
 	{"Cluster", "Approve", `"node":"x","key_fingerprint":"` + strings.Repeat("0", 64) + `"`, "node x"},
+	{"Cluster", "Attest", `"node":"x","roots_pem":"$CA"`, "node x"},
 	{"Issuer", "GetIssuer DeleteIssuer", `"name":"x"`, "issuer x"},
 	{"Issuer", "GetBinding DeleteBinding TestBinding", `"name":"x"`, "binding x"},
 	{
@@ -48,7 +60,9 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Key", "RotateVault", `"vault":"x"`, "vault x"},
 	{"Key", "Rotate SetKeySchedule", `"subject":"vault/x"`, "vault x"},
 	{"Lease", "GetRole DeleteRole", `"vault":"ml","name":"x"`, "lease role ml/x"},
-	{"Lease", "Get Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease 1111"},
+	{"Lease", "Get Renew Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease 1111"},
+	{"Lease", "Issue", `"vault":"ml","role":"x","execution_key":"$KEY"`, "lease role ml/x"},
+	{"Passkey", "CreateLink", `"user":"x","passkey":true,"code_hash":"` + strings.Repeat("A", 43) + `="`, "user x"},
 	{"Passkey", "GetPasskeys", `"user":"x"`, "user x"},
 	{"Passkey", "RevokePasskey", `"user":"alice","id":"x"`, "user/alice has no passkey"},
 	{
@@ -63,9 +77,13 @@ var missingObjects = []struct{ service, methods, request, want string }{
 		"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","digest":"` + strings.Repeat("A", 43) + `="`,
 		"pipeline ml/x",
 	},
+	{
+		"Pipeline", "Reencrypt", `"vault":"ml","name":"x","items":[{"variable":"A","encrypted":"$ENCRYPTED"}]`,
+		"pipeline ml/x",
+	},
 	{"IDToken", "SetIDAudience", `"vault":"ml","pipeline":"train","audience":"x","remove":true`, "audience x"},
 	{
-		"Rotation", "Get Run Reset DryRun Pause Resume History Delete", `"vault":"ml","path":"db"`,
+		"Rotation", "Get Run Reset DryRun Pause Resume History Delete Follow", `"vault":"ml","path":"db"`,
 		"rotation of secret ml/db",
 	},
 	{"Rotation", "Set", `"vault":"x","path":"db"`, "vault x"},
@@ -73,8 +91,13 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Sink", "ConfirmChange CancelChange", `"id":"1111111111111111"`, "change 1111"},
 	{"SSO", "Unbind", `"user":"x"`, "single sign-on account of user/x"},
 	{"Upstream", "GetUpstream DeleteUpstream", `"vault":"ml","name":"x"`, "upstream ml/x"},
+	{"Upstream", "ReleaseUpstream AwaitUpstream RecordConnections", `"vault":"ml","name":"x"`, "upstream ml/x"},
 	{"Upstream", "ListUpstreams", `"vault":"x"`, "vault x"},
 	{"Watch", "ListConsumers", `"vault":"x"`, "vault x"},
+	{"Watch", "RegisterConsumer", `"id":"c","uses":[{"vault":"ml","path":"x"}]`, "secret ml/x"},
+	{"Watch", "RegisterConsumer", `"id":"c","uses":[{"vault":"ml","path":"db","version":9}]`, "version of secret ml/db"},
+	{"Watch", "AckConsumer LeaveConsumer", `"id":"x"`, "consumer x"},
+	{"Watch", "AckConsumer", `"id":"x","uses":[{"vault":"ml","path":"db","version":1}]`, "consumer x"},
 }
 
 // otherNamedMethods lists the RPCs that take a name but are not in missingObjects, grouped by the
@@ -85,17 +108,46 @@ var otherNamedMethods = map[string]string{
 		Cluster.Init Cluster.CreateJoinToken Lease.PutRole Upstream.PutUpstream`,
 	"the name is a filter": `Audit.Search Audit.Who Audit.What Policy.Explain Identity.RevokeTokens Lease.ListRoles
 		Pipeline.ListPipelines Rotation.List`,
-	"the request needs a run, a key or a server": `Identity.IssueCertificate Cluster.Attest Cluster.TransferLeader
-		Lease.Issue Lease.Renew Passkey.CreateLink Pipeline.Reencrypt Rotation.Follow Upstream.ReleaseUpstream
-		Upstream.AwaitUpstream Upstream.RecordConnections Watch.RegisterConsumer Watch.AckConsumer Watch.LeaveConsumer`,
+}
+
+// workloadMethods lists the RPCs in missingObjects that the workload train calls.
+var workloadMethods = strings.Fields(`Lease.Issue Upstream.ReleaseUpstream Upstream.AwaitUpstream
+	Upstream.RecordConnections Watch.RegisterConsumer Watch.AckConsumer Watch.LeaveConsumer`)
+
+// invokeMethod calls an RPC and returns its error. For a stream, it reads the first response.
+func invokeMethod(t *testing.T, as *apitest.Session, m protoreflect.MethodDescriptor, req proto.Message) error {
+	path, resp := "/"+string(m.Parent().FullName())+"/"+string(m.Name()), dynamicpb.NewMessage(m.Output())
+	if !m.IsStreamingServer() {
+		return as.Invoke(t.Context(), path, req, resp)
+	}
+	stream, err := as.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, path)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(stream.SendMsg(req), stream.CloseSend(), stream.RecvMsg(resp))
 }
 
 func TestNotFoundNamesTheObject(t *testing.T) {
-	c := apitest.StartAny(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{
+		Leases: func(string) *lease.Engine { return lease.New(lease.Config{}) },
+	})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "value")
-	c.Workload("train", "")
+	job := c.Workload("train", `permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"connect",
+		Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
 	must(c.Engineer.Pipelines().CreatePipeline(t.Context(), &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train"}))
+
+	p := &pipelines{Cluster: c, t: t, owner: c.Engineer}
+	signer := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	template := &x509.Certificate{}
+	root := must(x509.CreateCertificate(rand.Reader, template, template, signer.Public(), signer))
+	encode := base64.StdEncoding.EncodeToString
+	placeholders := strings.NewReplacer(
+		"$CA", encode(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})),
+		"$CSR", encode(must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, signer))),
+		"$KEY", encode(p.key("train").Public),
+		"$ENCRYPTED", p.encrypt("train", "A", "value"),
+	)
 
 	var covered []string
 	for _, methods := range otherNamedMethods {
@@ -106,11 +158,14 @@ func TestNotFoundNamesTheObject(t *testing.T) {
 			covered = append(covered, row.service+"."+method)
 			m := methodNamed(t, row.service+"Service."+method)
 			var req proto.Message = dynamicpb.NewMessage(m.Input())
-			if err := protojson.Unmarshal([]byte("{"+row.request+"}"), req); err != nil {
+			if err := protojson.Unmarshal([]byte("{"+placeholders.Replace(row.request)+"}"), req); err != nil {
 				t.Fatal(m.FullName(), err)
 			}
-			err := c.Engineer.Invoke(t.Context(), "/hizo.v1."+row.service+"Service/"+method, req,
-				dynamicpb.NewMessage(m.Output()))
+			caller := c.Engineer
+			if slices.Contains(workloadMethods, row.service+"."+method) {
+				caller = job
+			}
+			err := invokeMethod(t, caller, m, req)
 			if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(err.Error(), row.want) {
 				t.Errorf("%s: got %v, want NOT_FOUND that names %q", m.FullName(), err, row.want)
 			}

@@ -15,7 +15,7 @@ import (
 func TestOverviewIsFilteredByRole(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)
-	f.deadLeases(1, 21)
+	f.failedLeases(1, 21)
 	f.Put("ml", "db", "password", "hunter2")
 	f.check(f.propose("user/alice", &fsm.RotationSet{
 		Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "command", Every: 1000},
@@ -27,19 +27,19 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 	p.create("train")
 	for variable, days := range map[string]int{"SOON": 6, "LATE": 20} {
 		p.mustSet("train",
-			variable+"="+sealUntil(t, p.key("train"), variable, "x", time.Now().AddDate(0, 0, days).Unix()))
+			variable+"="+encryptUntil(t, p.key("train"), variable, "x", time.Now().AddDate(0, 0, days).Unix()))
 	}
-	nobody := f.User("nobody")
+	anonymous := f.User("nobody")
 	for range 10 {
-		_, _ = nobody.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
+		_, _ = anonymous.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
 	}
 	facts := []string{
-		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Refused 10 times", "no verified backup",
+		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Denied 10 times", "no verified backup",
 	}
 	for as, want := range map[*apitest.Session]string{
-		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Refused 10 times, no verified backup",
+		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Denied 10 times, no verified backup",
 		f.User("olga", "PipelineOwner"): "SOON expires",
-		nobody:                          "",
+		anonymous:                       "",
 	} {
 		now, err := as.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})
 		f.check(err)

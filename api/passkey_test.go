@@ -352,7 +352,7 @@ func TestOneTimeLinks(t *testing.T) {
 	code, page := passkeyLink(t, bob, "carol"), webLogin(c, "carol")
 	_, err = hizov1.NewPasskeyServiceClient(page).LoginLink(ctx, &hizov1.LinkRequest{Code: code})
 	endsWith(t, "as a login", err, "login failed")
-	endsWith(t, "by its maker", webEnroll(code)(webLogin(c, "bob")), "somebody else")
+	endsWith(t, "by its maker", webEnroll(code)(webLogin(c, "bob")), "for another user")
 	page.enroll(code)
 	endsWith(t, "twice", webEnroll(code)(page.fresh()), "used up")
 
@@ -392,9 +392,9 @@ func TestOneTimeLinks(t *testing.T) {
 	ends("a day", passkeyLink(t, c.Engineer, "carol"), func() { clock.Advance(24 * time.Hour) })
 }
 
-func TestLinkByOperators(t *testing.T) {
+func TestLinkByKeyHolders(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2}})
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2}})
 	code, alice := auth.NewToken(auth.LinkCode), webLogin(c, "alice")
 	approve := func(share int, user string) error {
 		text, err := c.Shares[share].Text()
@@ -414,10 +414,10 @@ func TestLinkByOperators(t *testing.T) {
 	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
 		Action: "link.create", Resource: "user/alice",
 	})
-	if len(found.GetRecords()) != 1 || !strings.HasSuffix(found.GetRecords()[0].GetDetail(), "by operators 1, 2") {
+	if len(found.GetRecords()) != 1 || !strings.HasSuffix(found.GetRecords()[0].GetDetail(), "by key holders 1, 2") {
 		t.Error(found, err)
 	}
 	c.User("bob", "SecurityEngineer")
 	code = auth.NewToken(auth.LinkCode)
-	endsWith(t, "beside another engineer", approve(0, "alice"), "bob can make this link")
+	endsWith(t, "beside another engineer", approve(0, "alice"), "bob can create this link")
 }

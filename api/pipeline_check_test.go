@@ -31,14 +31,14 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 			t.Errorf("want %s (%s); the run: %v; the check: %v", verdict, why, err, got)
 		}
 	}
-	kept := p.seal("train", "V", "hunter2")
+	kept := p.encrypt("train", "V", "hunter2")
 	for _, tt := range [][3]string{
-		{"hizo://ml/db#password", "gets", ""}, {"hizo://ml/db#pasword", "refused", "no field pasword"},
+		{"hizo://ml/db#password", "gets", ""}, {"hizo://ml/db#pasword", "denied", "no field pasword"},
 		{
-			"hizo://ml/none#password", "refused", "does not exist",
-		}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "refused", "deleted"},
+			"hizo://ml/none#password", "denied", "does not exist",
+		}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "denied", "deleted"},
 		{
-			"hizo://ml/hidden#password", "refused", "fence forbids it to workload/train",
+			"hizo://ml/hidden#password", "denied", "fence forbids it to workload/train",
 		}, {"hizo://ml/guarded#password", "depends", "fence"},
 		{"", "depends", "bring"}, {kept, "expires", "again"},
 	} {
@@ -47,15 +47,15 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 	}
 	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx,
 		&hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: kept}))
-	expect("refused", "revoked")
+	expect("denied", "revoked")
 	p.mustSet("train", "V", "*=hizo://ml/db#*")
 	expect("gets", "")
 	p.mustSet("train", "*=hizo://ml/twin#*")
-	expect("refused", "both")
+	expect("denied", "both")
 
 	other := p.Workload("other", fmt.Sprintf(mayInject, "other", "db"))
 	for _, as := range []*apitest.Session{p.train, p.train, other} {
-		if _, err := fetch(ctx, as, sealed("NEW", kept)); err == nil {
+		if _, err := fetch(ctx, as, encrypted("NEW", kept)); err == nil {
 			t.Fatal("an undeclared variable opened")
 		}
 		must(hizov1.NewWatchServiceClient(as.Client).RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
@@ -65,7 +65,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 	got := must(p.owner.Pipelines().Check(ctx, req))
 	if r := got.Denials; len(r) < 4 || r[0].Missing != "NEW" || !strings.Contains(r[1].Why, "revoked") ||
 		!strings.Contains(r[2].Why, "fence") || !strings.Contains(r[3].Why, "deleted") {
-		t.Errorf("refusals: %v", r)
+		t.Errorf("rejections: %v", r)
 	}
 	if len(got.Consumers) != 1 || len(got.Runs) == 0 || strings.Contains(got.String(), other.Principal) {
 		t.Errorf("want the runs and the consumer of workload/train alone: %v", got)
@@ -112,7 +112,7 @@ func TestWhoCanGetAValue(t *testing.T) {
 			text: fmt.Sprintf(mayInject, "train", "db"),
 			want: "addedworkload/train draft-2[];" + alice + olga + ci + train,
 		},
-		{want: alice + olga + ci + train}, // no draft was stored
+		{want: alice + olga + ci + train}, // the earlier queries with a draft did not store it
 		{field: "#usr", want: hizov1.ReasonNotFound},
 		{field: "x", want: hizov1.ReasonNotFound},
 		{text: "permit(", want: hizov1.ReasonInvalid},

@@ -11,10 +11,10 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
@@ -44,8 +44,8 @@ func startPipelines(t *testing.T) *pipelines {
 	return p
 }
 
-// The subtests share a cluster, and each starts with a new pipeline ml/train. Only the first
-// depends on its position, because it checks version numbers.
+// The subtests share a cluster, and each starts with a new pipeline ml/train. The first subtest
+// must run first, because it checks version numbers. The others can run in any order.
 func TestPipelines(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
@@ -55,10 +55,10 @@ func TestPipelines(t *testing.T) {
 	}{
 		{"PipelineGetsItsVariables", testPipelineGetsItsVariables},
 		{"PipelineWithoutValues", testPipelineWithoutValues},
-		{"SealedValuesOpenInTheirPlaceOnly", testSealedValuesOpenInTheirPlaceOnly},
-		{"SealedValuesEnd", testSealedValuesEnd},
-		{"KeptSealsFollowTheKey", testKeptSealsFollowTheKey},
-		{"Reseal", testReseal},
+		{"EncryptedVariablesAreBoundToTheirTarget", testEncryptedVariablesAreBoundToTheirTarget},
+		{"EncryptedVariablesExpire", testEncryptedVariablesExpire},
+		{"StoredVariablesFollowTheKey", testStoredVariablesFollowTheKey},
+		{"Reencrypt", testReencrypt},
 		{"GrantsOfPipelines", testGrantsOfPipelines},
 		{"OwnersGrantNothing", testOwnersGrantNothing},
 		{"NewNamesAreGrants", testNewNamesAreGrants},
@@ -69,7 +69,7 @@ func TestPipelines(t *testing.T) {
 		{"GrantsOfPeopleEnd", testGrantsOfPeopleEnd},
 		{"AllFields", testAllFields},
 		{"ExplainAgreesWithTheRun", testExplainAgreesWithTheRun},
-		{"ManySealedValues", testManySealedValues},
+		{"ManyEncryptedVariables", testManyEncryptedVariables},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p.t = t
@@ -95,14 +95,14 @@ func (p *pipelines) create(pipeline string, identities ...string) {
 	}
 }
 
-// set sets pipeline variables, each given as NAME=reference, NAME=sealed-value or NAME.
+// set sets pipeline variables, each given as NAME=reference, NAME=encrypted-value or NAME.
 func (p *pipelines) set(as *apitest.Session, pipeline string, variables ...string) error {
 	p.t.Helper()
 	req := &hizov1.SetVariablesRequest{Vault: "ml", Name: pipeline}
 	for _, v := range variables {
 		n, value, _ := strings.Cut(v, "=")
 		set := &hizov1.PipelineVariable{Name: n}
-		if sealedvalue.Is(value) {
+		if encryptedvar.Is(value) {
 			set.Encrypted = value
 		} else {
 			set.Reference = value
@@ -121,14 +121,14 @@ func (p *pipelines) mustSet(pipeline string, variables ...string) {
 }
 
 // key returns the pipeline's public key, verified as a client would verify it.
-func (p *pipelines) key(pipeline string) *sealedvalue.Key {
+func (p *pipelines) key(pipeline string) *encryptedvar.Key {
 	p.t.Helper()
 	out, err := p.owner.Pipelines().GetPipelineKey(p.t.Context(),
 		&hizov1.GetPipelineKeyRequest{Vault: "ml", Name: pipeline})
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	k, err := sealedvalue.ParseKey(out.GetFile())
+	k, err := encryptedvar.ParseKey(out.GetFile())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -138,15 +138,15 @@ func (p *pipelines) key(pipeline string) *sealedvalue.Key {
 	return k
 }
 
-// seal encrypts a value for a pipeline variable, with a lifetime of one day.
-func (p *pipelines) seal(pipeline, variable, value string) string {
+// encrypt returns the ciphertext of a value for a pipeline variable, with a lifetime of one day.
+func (p *pipelines) encrypt(pipeline, variable, value string) string {
 	p.t.Helper()
-	return sealUntil(p.t, p.key(pipeline), variable, value, time.Now().Add(24*time.Hour).Unix())
+	return encryptUntil(p.t, p.key(pipeline), variable, value, time.Now().Add(24*time.Hour).Unix())
 }
 
-func sealUntil(t *testing.T, k *sealedvalue.Key, variable, value string, expires int64) string {
+func encryptUntil(t *testing.T, k *encryptedvar.Key, variable, value string, expires int64) string {
 	t.Helper()
-	s, err := sealedvalue.New(k.Public, k.Target(variable), expires, secret.New([]byte(value)))
+	s, err := encryptedvar.New(k.Public, k.Target(variable), expires, secret.New([]byte(value)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -166,8 +166,8 @@ func variables(v *inject.Values) map[string]string {
 	return out
 }
 
-func sealed(variable, text string) inject.Request {
-	return inject.Request{Sealed: []inject.Sealed{{Name: variable, Text: text}}}
+func encrypted(variable, text string) inject.Request {
+	return inject.Request{Encrypted: []inject.EncryptedVariable{{Name: variable, Text: text}}}
 }
 
 // newest returns the newest n audit records of a principal.
@@ -184,7 +184,7 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.Put("ml", "hub", "token", "hf_123")
 	p.mustSet("train", "DB_PASSWORD=hizo://ml/db#password", "HF_TOKEN=hizo://ml/hub#token", "API_KEY", "KEPT")
-	p.mustSet("train", "KEPT="+p.seal("train", "KEPT", "kept value"))
+	p.mustSet("train", "KEPT="+p.encrypt("train", "KEPT", "kept value"))
 
 	got, err := fetch(ctx, p.train, inject.Request{Pipeline: true, Execution: "run 7"})
 	if err != nil {
@@ -206,9 +206,10 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 		}
 	}
 
-	// One call can combine a sealed value that the job supplies with a secret reference.
+	// One call can combine an encrypted variable that the job supplies with a secret reference.
 	got, err = fetch(ctx, p.train, inject.Request{
-		Pipeline: true, Sealed: []inject.Sealed{{Name: "API_KEY", Text: p.seal("train", "API_KEY", "sk-1")}},
+		Pipeline:   true,
+		Encrypted:  []inject.EncryptedVariable{{Name: "API_KEY", Text: p.encrypt("train", "API_KEY", "sk-1")}},
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
 	})
 	if err != nil {

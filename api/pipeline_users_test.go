@@ -62,7 +62,7 @@ func testPeopleRunWhatIsAllowed(t *testing.T, p *pipelines) {
 	ctx, dana := t.Context(), p.User("dana")
 	p.create("other")
 	p.fields("people", "a")
-	p.mustSet("train", "A=hizo://ml/people#a", "KEPT="+p.seal("train", "KEPT", "kept"))
+	p.mustSet("train", "A=hizo://ml/people#a", "KEPT="+p.encrypt("train", "KEPT", "kept"))
 	for _, who := range []*apitest.Session{dana, p.owner} {
 		p.fails(p.allow(who, who.Principal, true), "only the role SecurityEngineer")
 	}
@@ -223,21 +223,21 @@ func testExplainAgreesWithTheRun(t *testing.T, p *pipelines) {
 		} {
 			ref, err := name.ParseReference(name.Scheme + field)
 			p.ok(err)
-			_, refusal := fetch(p.as("ml/train"), who, inject.Request{References: []name.Reference{ref}})
+			_, rejection := fetch(p.as("ml/train"), who, inject.Request{References: []name.Reference{ref}})
 			for text, asker := range map[string]*apitest.Session{field: who, ref.String(): p.Engineer} {
 				e, err := asker.Policies().Explain(ctx, &hizov1.ExplainRequest{
 					Principal: who.Principal, Action: "inject", Resource: text, Pipeline: "ml/train",
 				})
 				p.ok(err)
-				if want := granted && who != p.owner; e.GetAllowed() != want || (refusal == nil) != want {
-					t.Fatalf("%s, %s: explained %v, the run says %v", who.Principal, text, e, refusal)
+				if want := granted && who != p.owner; e.GetAllowed() != want || (rejection == nil) != want {
+					t.Fatalf("%s, %s: explained %v, the run says %v", who.Principal, text, e, rejection)
 				}
-				if apitest.Reason(refusal) == hizov1.ReasonPermissionDenied {
+				if apitest.Reason(rejection) == hizov1.ReasonPermissionDenied {
 					decided := "no permit matches"
 					if len(e.GetPolicies()) > 0 {
 						decided = e.GetPolicies()[0]
 					}
-					p.fails(refusal, field+": ", e.GetMissing()[0], decided, "SecurityEngineer")
+					p.fails(rejection, field+": ", e.GetMissing()[0], decided, "SecurityEngineer")
 				}
 			}
 		}
@@ -250,17 +250,17 @@ func testExplainAgreesWithTheRun(t *testing.T, p *pipelines) {
 	}
 }
 
-func testManySealedValues(t *testing.T, p *pipelines) {
+func testManyEncryptedVariables(t *testing.T, p *pipelines) {
 	var names []string
 	key, r := p.key("train"), inject.Request{Pipeline: true}
 	for i := range 512 {
 		n := fmt.Sprint("V", i)
-		if i < 12 { // one message has room for 500 sealed values
+		if i < 12 { // one message has room for 500 encrypted variables
 			names = append(names, n+"=hizo://ml/db#password")
 			continue
 		}
-		names, r.Sealed = append(names, n), append(r.Sealed, inject.Sealed{
-			Name: n, Text: sealUntil(t, key, n, n, time.Now().Unix()+86400),
+		names, r.Encrypted = append(names, n), append(r.Encrypted, inject.EncryptedVariable{
+			Name: n, Text: encryptUntil(t, key, n, n, time.Now().Unix()+86400),
 		})
 	}
 	p.mustSet("train", names...)

@@ -50,8 +50,8 @@ func (f *faulty) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued fun
 	return f.Node.ProposeAfter(ctx, cmd, enqueued)
 }
 
-// Promise 1: nothing is released without an audit record. If the record fails in any way, the
-// client gets neither a value nor the decision.
+// Promise 1 in chaos/README.md: nothing is released without an audit record. If writing the record
+// fails in any way, the client gets neither a value nor the authorization decision.
 func TestNothingLeavesUnrecorded(t *testing.T) {
 	t.Parallel()
 	var wrong atomic.Pointer[New]
@@ -86,7 +86,7 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 			<-ctx.Done()
 			return fsm.Result{}, &cluster.UnknownOutcomeError{Err: ctx.Err()}
 		},
-		"refused in Apply": func(
+		"rejected in Apply": func(
 			context.Context, fsm.Command, func(context.Context, fsm.Command) (fsm.Result, error),
 		) (fsm.Result, error) {
 			return fsm.Result{Code: fsm.CodeSealed}, nil
@@ -131,8 +131,8 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 	}
 }
 
-// Promise 2: once a revocation has been acknowledged, no reveal that starts later succeeds, and no
-// reveal commits after the revocation.
+// Promise 2 in chaos/README.md: once a revocation has been acknowledged, no reveal that starts
+// later succeeds, and no reveal commits after the revocation.
 func TestRevocationIsLinearizable(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -203,7 +203,7 @@ func TestRevocationIsLinearizable(t *testing.T) {
 				t.Fatal(err)
 			}
 			revoked.Store(true)
-			await(t, "refusals", func() bool { return after.Load() > 20 })
+			await(t, "rejections", func() bool { return after.Load() > 20 })
 			close(stop)
 			wg.Wait()
 
@@ -245,7 +245,7 @@ func await(t *testing.T, what string, holds func() bool) {
 	}
 }
 
-// Promise 3: a mutation takes effect once, even across a failover.
+// Promise 3 in chaos/README.md: a mutation takes effect once, even across a failover.
 func TestRetriesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -340,8 +340,8 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	}
 }
 
-// Promise 7: only SecurityEngineers can reveal, and users can inject only by running a pipeline. No
-// policy can override either rule.
+// Promise 7 in chaos/README.md: only SecurityEngineers can reveal secrets. Users can inject secrets
+// only by running a pipeline. No policy can override either rule.
 func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -456,13 +456,13 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 				Vault: "ml", Name: "train", Unset: []string{"A"},
 			}))
 		}},
-		{"new operators' shares", p.Engineer, func(ctx context.Context) error {
+		{"new key holders' shares", p.Engineer, func(ctx context.Context) error {
 			return errorOf(p.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{
-				Subject: "operator-shares", Operators: recipients, Threshold: 2,
+				Subject: "key-holder-shares", KeyHolders: recipients, Threshold: 2,
 			}))
 		}},
 		{"and none", p.Engineer, func(ctx context.Context) error {
-			return errorOf(p.Engineer.Keys().AbortOperatorShares(ctx, &hizov1.AbortOperatorSharesRequest{}))
+			return errorOf(p.Engineer.Keys().AbortKeyHolderShares(ctx, &hizov1.AbortKeyHolderSharesRequest{}))
 		}},
 	} {
 		once := client.WithRequestID(t.Context(), client.NewRequestID())
@@ -481,7 +481,7 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 	}
 }
 
-// A replayed result is released only if the caller still has the permission.
+// A retry gets the result of the first attempt only if the caller still has the permission.
 func TestRetryBehindARevocation(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-var digests = regexp.MustCompile(` seal:[0-9a-f]+`)
+var digests = regexp.MustCompile(` sha256:[0-9a-f]+`)
 
 // Each subject of a denied or failed call gets an audit record with its own outcome.
 func TestDenialsAreAudited(t *testing.T) {
@@ -37,29 +37,29 @@ func TestDenialsAreAudited(t *testing.T) {
 	}
 
 	// One of three values can't be decrypted. The other two must not be recorded as denied.
-	a, b := p.seal("train", "A", "x"), p.seal("train", "A", "of another variable")
+	a, b := p.encrypt("train", "A", "x"), p.encrypt("train", "A", "of another variable")
 	_, err := fetch(ctx, p.train, inject.Request{
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
-		Sealed:     []inject.Sealed{{Name: "A", Text: a}, {Name: "B", Text: b}},
+		Encrypted:  []inject.EncryptedVariable{{Name: "A", Text: a}, {Name: "B", Text: b}},
 	})
 	if apitest.Reason(err) != hizov1.ReasonPermissionDenied ||
 		!strings.Contains(err.Error(), "permission denied: workload/train cannot run pipeline ml/train: variable B: ") {
 		t.Errorf("a value of another variable: %v", err)
 	}
 	expect("a value that does not open", told("workload/train", 3), []string{
-		"inject ml/db failed [shipped/granted-to-pipeline] field password: refused together with another",
-		"open ml/train failed [shipped/granted-to-pipeline] variable A: refused together with another",
+		"inject ml/db failed [shipped/granted-to-pipeline] field password: rejected together with another",
+		"open ml/train failed [shipped/granted-to-pipeline] variable A: rejected together with another",
 		"open ml/train denied [] variable B: variable B: ",
 	})
 
-	// A request that mixes a reference with sealed variables is denied. The audit records still
+	// A request that mixes a reference with encrypted variables is denied. The audit records still
 	// name each variable.
 	if err := p.set(p.owner, "train", "A",
 		"D=hizo://ml/db#password"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an owner grants: %v", err)
 	}
 	expect("a grant by an owner", told("user/olga", 2), []string{
-		"pipeline.set ml/train failed [shipped/pipeline-owner] variable A is sealed and comes with the job: refused together with another",
+		"pipeline.set ml/train failed [shipped/pipeline-owner] variable A is encrypted and comes with the job: rejected together with another",
 		"pipeline.grant ml/train denied [shipped/only-security-engineers-grant] variable D is hizo://ml/db#password",
 	})
 
@@ -70,6 +70,6 @@ func TestDenialsAreAudited(t *testing.T) {
 		t.Errorf("a variable that is not there: %v", err)
 	}
 	expect("a variable that is not there", told("user/olga", 1), []string{
-		"pipeline.set ml/train failed [shipped/pipeline-owner] variable NONE is removed: not carried out: NOT_FOUND",
+		"pipeline.set ml/train failed [shipped/pipeline-owner] variable NONE is removed: not applied: NOT_FOUND",
 	})
 }

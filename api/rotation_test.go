@@ -71,16 +71,17 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	refused := map[string]error{"lease role": role("ml/hidden"), "reset": reset("earlier")}
+	rejected := map[string]error{"lease role": role("ml/hidden"), "reset": reset("earlier")}
 	for _, kind := range []string{"http-key", "redis", "ldap"} {
-		refused[kind], refused[kind+", administrator"] = set(kind, "hidden", "ml/admin"), set(kind, "key", "ml/hidden")
+		rejected[kind] = set(kind, "hidden", "ml/admin")
+		rejected[kind+", administrator"] = set(kind, "key", "ml/hidden")
 	}
-	for what, err := range refused {
+	for what, err := range rejected {
 		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if n := denialRecords(t, c, "user/alice"); n < len(refused) {
+	if n := denialRecords(t, c, "user/alice"); n < len(rejected) {
 		t.Errorf("%d denials are audited", n)
 	}
 	if err := errors.Join(set("http-key", "key", "ml/admin"), reset("key"), role("ml/admin"),
@@ -106,8 +107,8 @@ func TestRetirementWaits(t *testing.T) {
 	defer cancel()
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
-	// Only callers who may configure rotations get errors that describe the node's rotation
-	// targets.
+	// Errors that describe the node's rotation targets go only to callers who may configure
+	// rotations.
 	guess := &hizov1.SetRotationRequest{Vault: "ml", Path: "db", Target: "command", EverySeconds: 1}
 	if _, err := c.Client().Rotations().Set(ctx, guess); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("an outsider: %v", err)

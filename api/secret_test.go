@@ -164,8 +164,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 	wg.Wait()
 	hook.Store(nil)
-	// The leader reserves version numbers in log order, so few puts need a retry because their
-	// number was taken.
+	// A put is retried if another put has taken its version number. That must be rare, because the
+	// leader reserves version numbers in log order.
 	if superseded.Load() > done.Load()/10 {
 		t.Errorf("%d of %d puts were superseded", superseded.Load(), done.Load())
 	}

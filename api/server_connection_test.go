@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -72,7 +73,7 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 	c.Await("the responses of a login to count", func() bool {
 		return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10
 	})
-	c.Await("a count of what was refused", func() bool {
+	c.Await("a count of what was rejected", func() bool {
 		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2
 	})
 	if state := reader.GetState(); state != connectivity.Ready {
@@ -133,11 +134,13 @@ func denialRecords(t *testing.T, c *apitest.Cluster, principal string) (n int) {
 
 func TestDenialsAreLimitedByTheirRecords(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Denials: limit.Rate{Every: time.Hour, Burst: 50}}))
+	c := apitest.Start(t, alone(api.Limits{Rates: ratelimit.Config{
+		Denials: limit.Rate{Every: time.Hour, Burst: 50},
+	}}))
 	ctx, secrets := bearer(t.Context(), c.User("bob").Token), hizov1.NewSecretServiceClient(dial(t, c, c.Leader().ID))
 	req := &hizov1.InjectRequest{}
 	for i := range 64 {
-		req.Sealed = append(req.Sealed, &hizov1.InjectRequest_Sealed{Name: fmt.Sprintf("V%d", i)})
+		req.Encrypted = append(req.Encrypted, &hizov1.InjectRequest_EncryptedVariable{Name: fmt.Sprintf("V%d", i)})
 	}
 	for range 20 {
 		if _, err := secrets.Inject(ctx, req); err == nil {

@@ -83,9 +83,9 @@ type young struct {
 
 func (y *young) TermBegun() bool { return !y.is.Load() && y.Node.TermBegun() }
 
-// A token issued just before a failover may not be applied yet when the new leader's term starts.
-// The node must then report that it is not the leader yet, not that the token is invalid. Calls
-// wait until it has caught up.
+// When a new leader's term starts, it may not yet have applied a token that was issued just before
+// the failover. It must then report that it is not the leader yet, instead of rejecting the token
+// as invalid. Calls wait until it has caught up.
 func TestTokensAreJudgedByWholeStatesOnly(t *testing.T) {
 	t.Parallel()
 	var is atomic.Bool
@@ -123,7 +123,7 @@ func (s *sleeper) TermBegun() bool { return s.is.Load() || s.Node.TermBegun() }
 
 // A deposed leader must not reject a token that it does not know, because the new leader may have
 // issued it.
-func TestSleepingLeaderRefusesNobody(t *testing.T) {
+func TestSleepingLeaderRejectsNoClient(t *testing.T) {
 	t.Parallel()
 	sleeps := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
 	c := apitest.Start(t, apitest.Options{
@@ -189,9 +189,9 @@ func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 	if _, err := one.Cluster().Status(ctx, &hizov1.StatusRequest{}); err != nil {
 		t.Error(err)
 	}
-	// A call that needs a leader gets a no-leader error before its deadline, however short that is.
-	// After a timeout, the client would have to treat the outcome as unknown, although nothing was
-	// proposed.
+	// A call that needs a leader gets a no-leader error before its deadline, however short the
+	// deadline is. If the call timed out instead, the client would have to treat the outcome as
+	// unknown, although nothing was proposed.
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[1].ID))
 	c.Await("a response in time", func() bool {
 		short, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), time.Second)

@@ -234,7 +234,7 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 	t.Parallel()
 	n := clustertest.New(t, clustertest.Options{Nodes: 1}).Nodes[0]
 	_, addr := serve(t, n, "token")
-	operator, err := age.GenerateX25519Identity()
+	keyHolder, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -242,7 +242,9 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = hizov1.NewClusterServiceClient(raw(t, addr)).Init(t.Context(),
-		&hizov1.InitRequest{BootstrapToken: "token", Operators: []string{operator.Recipient().String()}, Threshold: 1})
+		&hizov1.InitRequest{
+			BootstrapToken: "token", KeyHolders: []string{keyHolder.Recipient().String()}, Threshold: 1,
+		})
 	if err == nil || !strings.Contains(err.Error(), seal.ErrClosed.Error()) || n.Initialized() {
 		t.Errorf("init: %v", err)
 	}
@@ -344,8 +346,8 @@ func newClients(
 	return each, time.Since(began)
 }
 
-// All clients are redirected to the leader. Together they need twice the CPU burst of a network
-// without a recent login.
+// All clients are redirected to the leader. Together they need twice as much CPU time as the leader
+// allows in one burst to a network from which nobody has logged in recently.
 func TestThousandConnectionsAMinuteOnSlowTokens_Slow(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{takes: 100 * time.Millisecond}

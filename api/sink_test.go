@@ -209,7 +209,7 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 		t.Error("a forged confirmation has set the retention")
 	}
 	if l.copies(tried.GetSequence())[1].Part.Addr.IsValid() {
-		t.Error("the sink got a private part")
+		t.Error("the sink got an encrypted part")
 	}
 	about := " sink/lab change " + change.GetId()
 	l.recorded("user/ann sink.cancel sink/lab", "user/alice sink.put"+about, "user/bob sink.confirm"+about,
@@ -238,14 +238,14 @@ func TestSinkCatchesUpOverAFailOver(t *testing.T) {
 	}
 }
 
-func TestSinkSkipsOnlyWhatIsRefusedAlone(t *testing.T) {
+func TestSinkSkipsOnlyWhatIsRejectedAlone(t *testing.T) {
 	l := newSinkLab(t, clustertest.Options{Nodes: 1, Development: true})
 	ctx, sinks := t.Context(), l.Engineer.Sinks()
 	l.Await("a checkpoint", func() bool { _, ok := l.Leader().Store().LatestCheckpoint(); return ok })
 	l.fail(func(sink.Batch) error { return sink.ErrRejected })
 	l.ends("")(sinks.PutSink(ctx, labSink("lab", true)))
 	if st := l.failing(); st.GetNext() != 0 || st.GetSkipped() != 0 {
-		t.Fatalf("a receiver refuses everything: %v", st)
+		t.Fatalf("a receiver rejects everything: %v", st)
 	}
 	bad := l.write(60) + 17
 	l.fail(func(b sink.Batch) error {
@@ -285,7 +285,7 @@ func TestSinkPacesItself(t *testing.T) {
 		own++
 	}
 	if !l.copies(own)[0].Part.Addr.IsValid() {
-		t.Error("the sink got no private part")
+		t.Error("the sink got no encrypted part")
 	}
 	start, cursors := time.Now(), make(map[uint64]bool)
 	l.Await("two heartbeats", func() bool {

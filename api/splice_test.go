@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -17,11 +18,11 @@ import (
 func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 	t.Parallel()
 	wide := limit.Rate{Every: 1, Burst: 1 << 20}
-	c := apitest.Start(t, apitest.Options{Splice: true, Limits: api.Limits{
+	c := apitest.Start(t, apitest.Options{Splice: true, Limits: api.Limits{Rates: ratelimit.Config{
 		Anonymous: limit.LimiterConfig{
 			Address: limit.Rate{Every: time.Hour, Burst: 20}, Pair: wide, Account: wide, Total: wide,
 		},
-	}})
+	}}})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "x")
@@ -36,14 +37,14 @@ func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 
 	attacker, guess := hizov1.NewAuthServiceClient(dial(t, c, follower, fromAddr("127.0.0.8"))),
 		auth.NewToken(auth.SecretID).Reveal()
-	refused := false
+	rejected := false
 	for range 30 {
 		_, err := attacker.LoginWorkload(client.WithRequestID(ctx, client.NewRequestID()), &hizov1.LoginWorkloadRequest{
 			Workload: "train", SecretId: guess, ClientKey: apitest.ClientKey(),
 		})
-		refused = refused || reasonOf(err) == hizov1.ReasonRateLimited
+		rejected = rejected || reasonOf(err) == hizov1.ReasonRateLimited
 	}
-	if !refused {
+	if !rejected {
 		t.Error("nothing limits the attacker")
 	}
 	for ip, want := range map[string]string{"127.0.0.9": "", "127.0.0.10": hizov1.ReasonPermissionDenied} {

@@ -67,9 +67,9 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	apply("an old provider", bind("bob", "thief", later, provider.Changed-1), fsm.CodeNotFound)
 	must(w.login("b", "")) // the rejected commands changed neither the account nor the link
 	apply("account", bind("bob", "thief", later, provider.Changed), fsm.CodeOK)
-	w.refused(hizov1.ReasonInternal, errorOf(w.login("thief", "")))
+	w.rejected(hizov1.ReasonInternal, errorOf(w.login("thief", "")))
 
 	provider.ClientID = "thief"
 	apply("provider", &provider, fsm.CodeOK)
-	w.refused(hizov1.ReasonInternal, errorOf(w.begin("")))
+	w.rejected(hizov1.ReasonInternal, errorOf(w.begin("")))
 }

@@ -68,7 +68,7 @@ func (w *ssoFixture) login(subject, link string) (*hizov1.LoginResponse, error) 
 	return w.approve(d, subject)
 }
 
-func (w *ssoFixture) refused(text string, err error) {
+func (w *ssoFixture) rejected(text string, err error) {
 	w.t.Helper()
 	if err == nil || !strings.Contains(apitest.Reason(err)+err.Error(), text) {
 		w.t.Fatalf("got %v, want %q", err, text)
@@ -80,7 +80,7 @@ func (w *ssoFixture) ends(login *hizov1.LoginResponse, change func()) {
 	w.t.Helper()
 	must(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}))
 	change()
-	w.refused(hizov1.ReasonUnauthenticated, errorOf(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{})))
+	w.rejected(hizov1.ReasonUnauthenticated, errorOf(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{})))
 }
 
 func TestSSOLogsInBoundUsersOnly(t *testing.T) {
@@ -88,8 +88,8 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	w, ctx := newSSOFixture(t), t.Context()
 	alice, carol := w.Engineer, w.User("carol", "SecurityEngineer")
 	w.User("bob")
-	w.refused("bound to no enabled user", errorOf(w.login("alice", "")))
-	w.refused("the link is", errorOf(w.login("b", w.link(alice, "bob", false))))
+	w.rejected("bound to no enabled user", errorOf(w.login("alice", "")))
+	w.rejected("the link is", errorOf(w.login("b", w.link(alice, "bob", false))))
 
 	link := w.link(alice, "bob", true)
 	second := must(w.begin(link))
@@ -98,8 +98,8 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 		login.GetMaxExpiresUnix() > w.idp.Now().Add(8*time.Hour).Unix() {
 		t.Fatalf("logged in as %s with %v until %d", login.GetPrincipal(), login.GetRoles(), login.GetMaxExpiresUnix())
 	}
-	w.refused("the link is", errorOf(w.approve(second, "thief")))
-	w.refused("bound to another user", errorOf(w.login("b", w.link(alice, "carol", true))))
+	w.rejected("the link is", errorOf(w.approve(second, "thief")))
+	w.rejected("bound to another user", errorOf(w.login("b", w.link(alice, "carol", true))))
 	records := must(w.User("audrey", "Auditor").Audit().Search(ctx, &hizov1.SearchRequest{Action: "login"})).String()
 	for _, want := range []string{
 		"device: the account is bound to no enabled user", "bound_by_link", "claim.sub", w.idp.URL,
@@ -110,44 +110,45 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	}
 
 	w.ends(login, func() { login = must(w.login("b2", w.link(carol, "bob", true))) })
-	w.refused("bound to no enabled user", errorOf(w.login("b", "")))
+	w.rejected("bound to no enabled user", errorOf(w.login("b", "")))
 	w.ends(login, func() { must(alice.SSO().PutProvider(ctx, w.settings())) })
 	w.ends(must(w.login("b2", "")), func() { must(alice.SSO().DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})) })
-	w.refused("single sign-on is off", errorOf(w.login("b2", "")))
+	w.rejected("single sign-on is off", errorOf(w.login("b2", "")))
 
 	first := w.idp // the same subject at another issuer is a different account
 	w.idp = issuertest.NewProvider(t)
 	must(alice.SSO().PutProvider(ctx, w.settings()))
-	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+	w.rejected("bound to no enabled user", errorOf(w.login("b2", "")))
 	w.idp = first
 	must(alice.SSO().PutProvider(ctx, w.settings()))
 
-	w.ends(must(w.login("b2", "")), func() { // the account is one of carol's grants, because she knew the link
+	// the account counts as a grant by carol, because she knew the link that bound it
+	w.ends(must(w.login("b2", "")), func() {
 		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
 		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))
 	})
 	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() {
 		must(alice.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: "bob"}))
 	})
-	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+	w.rejected("bound to no enabled user", errorOf(w.login("b2", "")))
 	w.ends(must(w.login("b2", w.link(alice, "carol", true))), func() {
 		must(alice.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "carol"}))
 	})
-	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+	w.rejected("bound to no enabled user", errorOf(w.login("b2", "")))
 }
 
 func TestSSOSettings(t *testing.T) {
 	t.Parallel()
 	w, ctx := newSSOFixture(t), t.Context()
 	other, fetched := w.User("olga", "Operator", "Auditor", "PipelineOwner").SSO(), w.idp.Fetched.Load()
-	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.PutProvider(ctx, w.settings())))
-	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})))
-	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
-	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.Unbind(ctx, &hizov1.UnbindRequest{User: "alice"})))
-	w.refused("this port", errorOf(other.BeginBrowser(ctx, &hizov1.BeginSSORequest{})))
+	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.PutProvider(ctx, w.settings())))
+	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})))
+	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
+	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.Unbind(ctx, &hizov1.UnbindRequest{User: "alice"})))
+	w.rejected("this port", errorOf(other.BeginBrowser(ctx, &hizov1.BeginSSORequest{})))
 	if stored, _ := w.Leader().Store().SSOProvider(); bytes.Contains(stored.ClientSecret, []byte("s3cret")) ||
 		w.idp.Fetched.Load() != fetched {
-		t.Error("the client secret is readable, or a refused caller has caused a fetch")
+		t.Error("the client secret is readable, or a rejected caller has caused a fetch")
 	}
 	for text, spoil := range map[string]func(*hizov1.SSOProvider){
 		"final slash":   func(p *hizov1.SSOProvider) { p.Url += "/" },
@@ -157,7 +158,7 @@ func TestSSOSettings(t *testing.T) {
 	} {
 		req := w.settings()
 		spoil(req.GetProvider())
-		w.refused(text, errorOf(w.Engineer.SSO().PutProvider(ctx, req)))
+		w.rejected(text, errorOf(w.Engineer.SSO().PutProvider(ctx, req)))
 	}
 	req := w.settings()
 	req.ClientSecret = ""
@@ -168,7 +169,7 @@ func TestSSOSettings(t *testing.T) {
 	}
 	req.Provider.DeviceCodeForEngineers = false
 	must(w.Engineer.SSO().PutProvider(ctx, req))
-	w.refused("--device-code", errorOf(w.begin("")))
+	w.rejected("--device-code", errorOf(w.begin("")))
 
 	// Test the example policy from docs/single-sign-on.md.
 	must(w.Engineer.SSO().PutProvider(ctx, w.settings()))
@@ -182,11 +183,11 @@ func TestSSOSettings(t *testing.T) {
 		Text: `forbid (principal, action == Hizo::Action::"reveal", resource) when { context.method == "device" };`,
 	}))
 	must(carol.Secrets().Reveal(ctx, reveal))
-	w.refused(hizov1.ReasonPermissionDenied, errorOf(byCode.Secrets().Reveal(ctx, reveal)))
+	w.rejected(hizov1.ReasonPermissionDenied, errorOf(byCode.Secrets().Reveal(ctx, reveal)))
 
 	req.Provider.DeviceCode = true
 	must(w.Engineer.SSO().PutProvider(ctx, req))
-	w.refused("off for SecurityEngineers", errorOf(w.login("c", "")))
+	w.rejected("off for SecurityEngineers", errorOf(w.login("c", "")))
 	w.ends(must(w.login("o", w.link(w.Engineer, "olga", true))), func() {
 		must(w.Engineer.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "olga"}))
 	})
@@ -205,5 +206,5 @@ func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
 	if who, asked := must(w.approve(open, "b")).GetPrincipal(), len(w.idp.Posts()); who != "user/bob" || asked != 1 {
 		t.Errorf("logged in as %q after %d polls", who, asked)
 	}
-	w.refused(hizov1.ReasonUsed, errorOf(w.approve(used, "b")))
+	w.rejected(hizov1.ReasonUsed, errorOf(w.approve(used, "b")))
 }

@@ -66,7 +66,7 @@ func (b *brokered) policy(format string) error {
 	}))
 }
 
-func (b *brokered) refused(reason string, err error) {
+func (b *brokered) rejected(reason string, err error) {
 	b.t.Helper()
 	if apitest.Reason(err) != reason {
 		b.t.Errorf("got %v, want %s", err, reason)
@@ -128,15 +128,15 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	consumer := b.job.Consumer(client.ConsumerConfig{ID: "broker"})
 	must(0, consumer.Use(ctx, map[string]uint32{b.put.Secret: 1}))
 	must(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"}))
-	b.refused(denied, consumer.Use(ctx, map[string]uint32{b.put.Secret: 1, "ml/pg-admin": 1}))
-	b.refused(denied, errorOf(inject.FetchWhole(ctx, b.job.Secrets(), inject.WholeRequest{
+	b.rejected(denied, consumer.Use(ctx, map[string]uint32{b.put.Secret: 1, "ml/pg-admin": 1}))
+	b.rejected(denied, errorOf(inject.FetchWhole(ctx, b.job.Secrets(), inject.WholeRequest{
 		Secret: must(name.ParseResource(b.put.Secret)),
 	})))
-	b.refused(denied, errorOf(upstreams.NewCheck(b.job.Client, b.name).Fetch(ctx)))
+	b.rejected(denied, errorOf(upstreams.NewCheck(b.job.Client, b.name).Fetch(ctx)))
 
 	owner := b.User("olga", "PipelineOwner")
-	b.refused(denied, errorOf(owner.Upstreams().PutUpstream(ctx, b.put)))
-	b.refused(denied, b.set(owner, "rights", "DB=hizo-connect://ml/release"))
+	b.rejected(denied, errorOf(owner.Upstreams().PutUpstream(ctx, b.put)))
+	b.rejected(denied, b.set(owner, "rights", "DB=hizo-connect://ml/release"))
 	must(b.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{
 		Vault: "ml", Name: "rights", Users: []string{"olga"},
 	}))
@@ -147,33 +147,33 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	must(0, b.withdraw())
 	for _, as := range []*apitest.Session{b.job, owner, b.Engineer} {
 		_, err := upstreams.New(as.Client, b.name, "").Fetch(ctx)
-		if b.refused(denied, err); strings.Contains(fmt.Sprint(err), b.put.Secret) {
+		if b.rejected(denied, err); strings.Contains(fmt.Sprint(err), b.put.Secret) {
 			b.t.Errorf("a denial names the secret: %v", err)
 		}
 	}
-	b.refused(denied, errorOf(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"})))
+	b.rejected(denied, errorOf(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"})))
 
 	must(0, b.policy(`permit(principal is Hizo::Workload, action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");
 		forbid(principal, action == Hizo::Action::"reveal", resource == Hizo::Secret::"%[1]s-login");`))
 	must(b.Fetch(ctx))
 	must(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"}))
-	b.refused(denied, b.store())
-	b.refused(denied, errorOf(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx)))
+	b.rejected(denied, b.store())
+	b.rejected(denied, errorOf(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx)))
 }
 
 // An upstream can't be used to bypass a policy on its secret or its lease role.
 func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	const denied = hizov1.ReasonPermissionDenied
 	stopped := func() {
-		b.refused(denied, errorOf(b.Fetch(ctx)))
-		b.refused(denied, errorOf(b.Await(ctx, upstreams.State{})))
+		b.rejected(denied, errorOf(b.Fetch(ctx)))
+		b.rejected(denied, errorOf(b.Await(ctx, upstreams.State{})))
 		why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
 			Principal: b.job.Principal, Action: "connect", Resource: "ml/guarded",
 		}))
 		b.equal([]any{why.Allowed, strings.Contains(fmt.Sprint(why.Missing), "forbidden by policy of-guarded")},
 			"[false true]")
 		b.equal(must(b.Engineer.Pipelines().Check(ctx,
-			&hizov1.CheckPipelineRequest{Vault: "ml", Name: "guarded"})).Variables[0].Verdict, "refused")
+			&hizov1.CheckPipelineRequest{Vault: "ml", Name: "guarded"})).Variables[0].Verdict, "denied")
 	}
 	must(0, b.policy(`forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"%s-login") when { context.method == "web" };`))
 	must(b.Fetch(ctx))
@@ -181,7 +181,7 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	stopped()
 	b.equal(must(b.Engineer.Policies().Who(ctx,
 		&hizov1.WhoCanRequest{Resource: b.put.Secret, Action: "connect"})).Paths, "[]")
-	b.refused(denied, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
+	b.rejected(denied, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
 
 	b.put.Secret, b.put.LeaseRole = "", "ml/db"
 	must(0, b.store())
@@ -189,7 +189,7 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	must(0, b.policy(
 		`forbid(principal == Hizo::Workload::"guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
 	stopped()
-	b.refused(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{
+	b.rejected(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{
 		Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public(),
 	})))
 }
@@ -201,21 +201,22 @@ func testUpstreamExcepted(ctx context.Context, b *brokered) {
 	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) when { resource == Hizo::Upstream::"%s" };`))
 	must(b.Fetch(ctx))
 	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) unless { resource == Hizo::Secret::"%s-login" };`))
-	b.refused(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
+	b.rejected(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
 	must(b.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "of-excepted"}))
 }
 
 func testUpstreamPut(_ context.Context, b *brokered) {
 	for _, text := range []string{"hizo-connect://ml", "hizo-connect://ml/put#password", "{hizo-connect://ml/put}/v1"} {
-		b.refused(hizov1.ReasonInvalid, b.set(b.Engineer, "put", "X="+text))
+		b.rejected(hizov1.ReasonInvalid, b.set(b.Engineer, "put", "X="+text))
 	}
 	for _, b.put.Secret = range []string{"", "other/login", "ml"} {
-		b.refused(hizov1.ReasonInvalid, b.store())
+		b.rejected(hizov1.ReasonInvalid, b.store())
 	}
-	b.put.Secret, b.put.LeaseRole = "ml/put-login", "ml/db" // a password beside a lease would never be used
-	b.refused(hizov1.ReasonInvalid, b.store())
+	// invalid: the secret's password would never be used together with a lease role
+	b.put.Secret, b.put.LeaseRole = "ml/put-login", "ml/db"
+	b.rejected(hizov1.ReasonInvalid, b.store())
 	b.put.Secret = "ml/mistyped"
-	b.refused(hizov1.ReasonNotFound, b.store())
+	b.rejected(hizov1.ReasonNotFound, b.store())
 }
 
 func testUpstreamQuestions(ctx context.Context, b *brokered) {
@@ -231,7 +232,7 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 		c := must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{
 			Vault: "ml", Name: "questions", WithRuns: true,
 		}))
-		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " refusals ", len(c.Denials), " consumers ",
+		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " rejections ", len(c.Denials), " consumers ",
 			len(c.Consumers))
 	}
 	must(0, b.policy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
@@ -244,14 +245,14 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 	b.equal(why.Policies, "[shipped/granted-to-pipeline]")
 	must(b.Fetch(ctx))
 	must(0, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
-	b.equal(check(), "gets runs 1 refusals 0 consumers 1")
+	b.equal(check(), "gets runs 1 rejections 0 consumers 1")
 
 	must(0, b.policy(`forbid(principal, action, resource == Hizo::Upstream::"%s");`))
-	b.refused(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
+	b.rejected(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
 	b.equal(who(""), "[]")
-	b.equal(check(), "refused runs 1 refusals 1 consumers 1")
+	b.equal(check(), "denied runs 1 rejections 1 consumers 1")
 	b.mustSet("questions", "DB=hizo-connect://ml/mistyped")
-	b.equal(check(), "refused runs 1 refusals 1 consumers 0")
+	b.equal(check(), "denied runs 1 rejections 1 consumers 0")
 }
 
 func testUpstreamRecords(ctx context.Context, b *brokered) {
@@ -268,7 +269,7 @@ func testUpstreamRecords(ctx context.Context, b *brokered) {
 	each := must(b.Fetch(ctx))
 	must(0, b.Connection(ctx, each))
 	must(0, b.withdraw())
-	b.LoginRefused()
+	b.LoginRejected()
 	must(0, b.Run(ended))
 	var rows []string
 	for _, r := range must(b.audit.Audit().Search(ctx,
@@ -276,29 +277,29 @@ func testUpstreamRecords(ctx context.Context, b *brokered) {
 		rows = slices.Insert(rows, 0, r.Reason+": "+r.Detail)
 	}
 	b.equal(strings.Join(rows, "|"),
-		"run 7: connections so far 3|run 7: opens connection 4|run 7: connections so far 4, logins that the server refused 1")
-	b.refused(hizov1.ReasonPermissionDenied, b.Connection(ctx, each))
+		"run 7: connections so far 3|run 7: opens connection 4|run 7: connections so far 4, logins that the server rejected 1")
+	b.rejected(hizov1.ReasonPermissionDenied, b.Connection(ctx, each))
 	b.equal(len(must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values), "1")
 }
 
 func testUpstreamLease(ctx context.Context, b *brokered) {
 	const denied = hizov1.ReasonPermissionDenied
 	issue := &hizov1.IssueLeaseRequest{Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public()}
-	b.refused(denied, errorOf(b.Leases().Issue(ctx, issue)))
+	b.rejected(denied, errorOf(b.Leases().Issue(ctx, issue)))
 	b.put.Secret, b.put.LeaseRole = "", "ml/db"
 	must(0, b.store())
 	b.equal(must(b.Fetch(ctx)).LeaseRole, "ml/db")
-	b.refused(denied, errorOf(b.job.Leases().Issue(ctx, issue)))
+	b.rejected(denied, errorOf(b.job.Leases().Issue(ctx, issue)))
 	renew := &hizov1.RenewLeaseRequest{Id: must(b.Leases().Issue(ctx, issue)).Lease.Id}
 	must(b.Leases().Renew(ctx, renew))
 	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: "ml/db"})), "workload/lease connect 0")
 	got := must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values
 	b.equal([]any{len(got), got[0].Last.Id, got[0].Remedy}, "[1 "+renew.Id+" revoke]")
-	got[0].Remedy = "wait" // as while its user is dropped
+	got[0].Remedy = "wait" // simulates a lease whose database user is being dropped
 	b.equal(got[0].RevokedByRotation(), "false")
 	b.put.Secret, b.put.LeaseRole = "ml/lease-login", ""
 	must(0, b.store())
-	b.refused(denied, errorOf(b.Leases().Renew(ctx, renew)))
+	b.rejected(denied, errorOf(b.Leases().Renew(ctx, renew)))
 }
 
 func testUpstreamForged(ctx context.Context, b *brokered) {
@@ -396,7 +397,7 @@ func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
 	must(0, b.withdraw())
 	select {
 	case err := <-told:
-		b.refused(hizov1.ReasonPermissionDenied, err)
+		b.rejected(hizov1.ReasonPermissionDenied, err)
 	case <-time.After(testenv.TimeLimit(time.Second)):
 		t.Error("the broker was not told within a second")
 	}

@@ -33,7 +33,9 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 		}
 	}
 	cost := func() uint64 {
-		const puts = 256 // one audit block's worth of records, so that each measurement includes one block
+		// the number of records in one audit block, so that each measurement includes building one
+		// block
+		const puts = 256
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		for range puts {

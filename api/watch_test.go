@@ -367,8 +367,10 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 
 	t.Run("streams are bounded", func(t *testing.T) {
 		eve := c.Workload("eve", fmt.Sprintf(mayInject, "eve", "db"))
-		caughtUp(c) // a follower waits only a second for a new token
-		// unlike the client library, a raw client does not wait for a free slot
+		// wait for the new token to replicate, because a follower itself waits only a second for it
+		caughtUp(c)
+		// Use a raw gRPC client, because the client library would wait for a free slot instead of
+		// failing.
 		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID)))
 		open := func(ctx context.Context) error {
 			ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+eve.Token)

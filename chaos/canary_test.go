@@ -20,7 +20,7 @@ import (
 // reason. They belong to the users or to the HSMs, not to the server; `hizod dev` only stores them
 // in the same directory.
 var byDesign = map[string]string{
-	"operators":      "the operators' keys and encrypted shares, which each of them would keep elsewhere",
+	"key-holders":    "the key holders' keys and encrypted shares, which each of them would keep elsewhere",
 	"admin.password": "the first engineer's own note of it",
 	"admin.token":    "the client's token file, mode 0600",
 	"hsm/*.pin":      "the PIN file that the configuration names; a real one is not on the data disk",
@@ -177,7 +177,7 @@ func (c *canary) forAuditors(trail string) []check.Finding {
 	c.t.Helper()
 	var others []check.Needle
 	for _, n := range c.needles {
-		if !slices.Contains([]string{"reason", "reason of one who is refused", "name of an execution"}, n.Name) {
+		if !slices.Contains([]string{"reason", "reason of one who is rejected", "name of an execution"}, n.Name) {
 			others = append(others, n)
 		} else if !strings.Contains(trail, string(n.Value)) {
 			c.t.Errorf("auditors do not see the %s", n.Name)
@@ -232,12 +232,12 @@ func (c *canary) values(own, value string, binary []byte) {
 	c.must("", "secret", "versions", "ml/db/main")
 	c.must("", "secret", "list", "ml")
 	c.must("", "secret", "delete", "ml/db/main", "--version", "3")
-	c.refused(c.hizo("", "secret", "get", "ml/db/main", "--version", "3"), 2)
+	c.rejected(c.hizo("", "secret", "get", "ml/db/main", "--version", "3"), 2)
 	c.must("", "secret", "undelete", "ml/db/main", "--version", "3")
 	c.must("", "secret", "destroy", "--yes", "ml/db/main", "--version", "1")
-	c.refused(c.hizo("", "secret", "get", "ml/db/main", "--version", "1"), 2)
-	c.refused(c.hizo(value, "secret", "put", "ml/db/main", "password=-", "--cas", "1"), 2, "current version")
-	c.refused(c.hizo(value, "secret", "put", "none/db", "password=-"), 2)
+	c.rejected(c.hizo("", "secret", "get", "ml/db/main", "--version", "1"), 2)
+	c.rejected(c.hizo(value, "secret", "put", "ml/db/main", "password=-", "--cas", "1"), 2, "current version")
+	c.rejected(c.hizo(value, "secret", "put", "none/db", "password=-"), 2)
 }
 
 // people exercises user logins, mistyped passwords and denied requests.
@@ -246,18 +246,18 @@ func (c *canary) people(own, value string) {
 	c.must(password+"\n", "user", "create", "bob", "--password-stdin")
 	token := filepath.Join(own, "bob.token")
 	bob := append(slices.Clone(c.env), "HIZO_TOKEN_FILE="+token)
-	c.refused(c.hizoWith(bob, c.fresh("mistyped password")+"\n", "login", "--user", "bob", "--password-stdin"), 2)
-	c.refused(c.hizoWith(bob, password+"\n", "login", "--user", "nobody", "--password-stdin"), 2)
+	c.rejected(c.hizoWith(bob, c.fresh("mistyped password")+"\n", "login", "--user", "bob", "--password-stdin"), 2)
+	c.rejected(c.hizoWith(bob, password+"\n", "login", "--user", "nobody", "--password-stdin"), 2)
 	if r := c.hizoWith(bob, password+"\n", "login", "--user", "bob", "--password-stdin"); r.code != 0 {
 		c.t.Fatal(r.err)
 	}
 	c.needle("bob's token", strings.TrimSpace(read(c.t, token)))
-	c.refused(c.hizoWith(bob, "", "secret", "get", "ml/db/main", "--reason", c.fresh("reason of one who is refused")),
+	c.rejected(c.hizoWith(bob, "", "secret", "get", "ml/db/main", "--reason", c.fresh("reason of one who is rejected")),
 		2)
-	c.refused(c.hizoWith(bob, value, "secret", "put", "ml/db/main", "password=-"), 2)
+	c.rejected(c.hizoWith(bob, value, "secret", "put", "ml/db/main", "password=-"), 2)
 	c.must(c.fresh("bob's next password")+"\n", "user", "password", "bob", "--password-stdin")
 	c.must("", "auth", "token", "revoke", "user/bob")
-	c.refused(c.hizoWith(bob, "", "whoami"), 2)
+	c.rejected(c.hizoWith(bob, "", "whoami"), 2)
 }
 
 // pipelines exercises the injection of secrets into commands that fail.
@@ -276,7 +276,7 @@ func (c *canary) pipelines(own string) {
 	}
 	c.needle("train's token", strings.TrimSpace(read(c.t, token)))
 	// Reusing the secret ID must fail and leave the workload's existing token in place.
-	c.refused(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before")
+	c.rejected(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before")
 	const env = "DB=hizo://ml/db/main#password"
 	execution := c.fresh("name of an execution")
 	if r := c.hizoWith(train, "", "run", "--env", env, "--execution", execution, "--", "/bin/sh", "-c",
@@ -290,8 +290,8 @@ func (c *canary) pipelines(own string) {
 	if r := c.hizoWith(train, "", "run", "--env", env, "--", filepath.Join(own, "no-such-command")); r.code != 127 {
 		c.t.Errorf("run of nothing: exit code %d: %s", r.code, r.err)
 	}
-	c.refused(c.hizoWith(train, "", "run", "--env", "DB=hizo://ml/db/none#password", "--", "true"), 2)
-	c.refused(c.hizoWith(train, "", "secret", "get", "ml/db/main"), 2)
+	c.rejected(c.hizoWith(train, "", "run", "--env", "DB=hizo://ml/db/none#password", "--", "true"), 2)
+	c.rejected(c.hizoWith(train, "", "secret", "get", "ml/db/main"), 2)
 }
 
 // mistakes passes secrets in the wrong command-line arguments. Only the user who typed such a
@@ -424,8 +424,8 @@ func (c *canary) ceremony(value string) {
 	}
 	second := c.share(2)
 	c.enter(c.nodes[0], c.share(1))
-	c.refused(c.enter(c.nodes[0], second[:30]+swap(second[30])+second[31:]), 2, "checksum")
-	c.refused(c.enter(c.nodes[0], c.share(1)), 2, "twice")
+	c.rejected(c.enter(c.nodes[0], second[:30]+swap(second[30])+second[31:]), 2, "checksum")
+	c.rejected(c.enter(c.nodes[0], c.share(1)), 2, "twice")
 	c.enter(c.nodes[0], second)
 	c.awaitUnsealed(c.nodes...)
 	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {

@@ -74,7 +74,8 @@ func TestDamage_Slow(t *testing.T) {
 			l.must("meanwhile", "secret", "put", "ml/meanwhile", "f=-")
 		})
 	}
-	l.sub("bits of all the state's tables", func(l *testbed) { // if only one were corrupt, the node might not read it at startup
+	// corrupt all sstables, because the node might not read any particular one at startup
+	l.sub("bits of all the state's tables", func(l *testbed) {
 		tables, err := filepath.Glob(n.path("data", "state", state, "*.sst"))
 		if err != nil || len(tables) == 0 {
 			l.t.Fatal(tables, err)
@@ -123,10 +124,12 @@ func TestDamage_Slow(t *testing.T) {
 		if n.name == "n1" {
 			write(l.t, n.path("config.yaml"),
 				read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
-		} else { // the node still has its first join token and a member's key
+			// the node tries to join again with its original join token, although its key is still
+			// a member's
+		} else {
 			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
 		}
-		l.refused(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2,
+		l.rejected(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2,
 			"is a member", "hizo cluster remove "+n.name)
 		l.must("", "cluster", "remove", "--yes", n.name)
 		n.giveToken(l.joinToken(n.name, n.identity()))

@@ -32,7 +32,7 @@ func TestHSM_Slow(t *testing.T) {
 		}{
 			{"wrong PIN", func() {
 				write(l.t, pin, "wrong-wrong\n", 0o600)
-			}, func() { write(l.t, pin, right, 0o600) }, []string{"the token refused the PIN", "correct the PIN file"}},
+			}, func() { write(l.t, pin, right, 0o600) }, []string{"the token rejected the PIN", "correct the PIN file"}},
 			{"empty PIN", func() {
 				write(l.t, pin, "", 0o600)
 			}, func() { write(l.t, pin, right, 0o600) }, []string{pin}},

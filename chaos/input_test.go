@@ -67,7 +67,7 @@ func (l *testbed) configurationTypo() {
 			l.t.Fatal(err)
 		}
 		l.t.Run(name, func(t *testing.T) {
-			l.refused(l.hizod("server", "--config", path), 1, c.parts...)
+			l.rejected(l.hizod("server", "--config", path), 1, c.parts...)
 		})
 	}
 }
@@ -153,7 +153,7 @@ func (l *testbed) valueTooLarge() {
 	if err := os.WriteFile(file, append(big, 'x'), 0o600); err != nil {
 		l.t.Fatal(err)
 	}
-	l.refused(l.hizo("", "secret", "put", "ml/big", "f=@"+file), 2, "524289 bytes", "524288 are allowed")
+	l.rejected(l.hizo("", "secret", "put", "ml/big", "f=@"+file), 2, "524289 bytes", "524288 are allowed")
 	if err := os.WriteFile(file, bytes.Repeat(big, 5), 0o600); err != nil { // exceeds the gRPC message size limit
 		l.t.Fatal(err)
 	}
@@ -161,7 +161,7 @@ func (l *testbed) valueTooLarge() {
 		!strings.HasPrefix(r.err, "hizo: ") {
 		l.t.Errorf("above the message limit: exit code %d: %.300s", r.code, r.err)
 	}
-	l.refused(l.hizo("", "secret", "get", "ml/big"), 2)
+	l.rejected(l.hizo("", "secret", "get", "ml/big"), 2)
 	if err := os.WriteFile(file, big, 0o600); err != nil {
 		l.t.Fatal(err)
 	}
@@ -173,11 +173,11 @@ func (l *testbed) valueTooLarge() {
 
 func (l *testbed) casConflict() {
 	l.must("one", "secret", "put", "ml/cas", "f=-", "--cas", "0")
-	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1",
+	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1",
 		"decide again")
 	l.must("two", "secret", "put", "ml/cas", "f=-", "--cas", "1")
-	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "1"), 2, "current version is 2")
-	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "7"), 2, "current version is 2")
+	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "1"), 2, "current version is 2")
+	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "7"), 2, "current version is 2")
 	if got := l.must("", "secret", "get", "ml/cas", "--field", "f"); got != "two" {
 		l.t.Errorf("after the conflicts the value is %q", got)
 	}

@@ -85,8 +85,8 @@ func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
 	}, more...)...))
 }
 
-// withSecretOf returns a copy of a join token with the secret of another token. To this cluster,
-// the result looks like a token of another cluster.
+// withSecretOf returns a copy of a join token in which the secret is replaced with that of another
+// token. The cluster then treats it like a token that another cluster issued.
 func withSecretOf(t *testing.T, token, other string) string {
 	t.Helper()
 	const prefix, secret = "hizojoin_", 17

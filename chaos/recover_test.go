@@ -20,11 +20,11 @@ func TestRecover_Slow(t *testing.T) {
 	left, lost := l.leader()
 	give := []string{"--by", "alice", "--reason", "fire in hall 2"}
 	for _, n := range lost {
-		give = append(give, "--give-up", n.name)
+		give = append(give, "--abandon", n.name)
 	}
-	l.refused(left.hizod("recover"), 1, "is hizod still running here?")
+	l.rejected(left.hizod("recover"), 1, "is hizod still running here?")
 	left.end(syscall.SIGKILL)
-	l.refused(left.hizod(append([]string{"recover"}, give...)...), 1, "these nodes are still reachable",
+	l.rejected(left.hizod(append([]string{"recover"}, give...)...), 1, "these nodes are still reachable",
 		"Nothing was changed")
 	for _, n := range lost {
 		n.end(syscall.SIGKILL)
@@ -37,9 +37,9 @@ func TestRecover_Slow(t *testing.T) {
 			t.Errorf("exit code %d %s: %v", look.code, look.err, err)
 		}
 	}
-	l.refused(left.hizod("recover", "--give-up", lost[0].name, "--by", "alice", "--reason", "fire"), 1,
+	l.rejected(left.hizod("recover", "--abandon", lost[0].name, "--by", "alice", "--reason", "fire"), 1,
 		"the request does not name "+lost[1].name)
-	if r := lost[0].hizod("recover", "--report", look.out, "--give-up", lost[1].name); r.code != 1 ||
+	if r := lost[0].hizod("recover", "--report", look.out, "--abandon", lost[1].name); r.code != 1 ||
 		!strings.Contains(r.err, "--report") {
 		t.Errorf("a report that is no file: exit code %d %s", r.code, r.err)
 	}
@@ -47,14 +47,14 @@ func TestRecover_Slow(t *testing.T) {
 	if err := os.WriteFile(report, []byte(look.out), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l.refused(lost[0].hizod("recover", "--report", report, "--give-up", lost[1].name, "--by", "alice",
+	l.rejected(lost[0].hizod("recover", "--report", report, "--abandon", lost[1].name, "--by", "alice",
 		"--reason", "fire"), 1)
 	plan := left.hizod(append([]string{"recover"}, give...)...)
 	code := regexp.MustCompile(`--confirm ([0-9a-f]{8})\n`).FindStringSubmatch(plan.out)
 	if plan.code != 0 || code == nil {
 		t.Fatalf("the plan, exit code %d: %s%s", plan.code, plan.out, plan.err)
 	}
-	l.refused(left.hizod(append([]string{"recover", "--confirm", "00000000"}, give...)...),
+	l.rejected(left.hizod(append([]string{"recover", "--confirm", "00000000"}, give...)...),
 		1, "belongs to another plan: nothing was changed")
 	done := left.hizod(append([]string{"recover", "--confirm", code[1]}, give...)...)
 	if done.code != 0 {
@@ -78,7 +78,7 @@ func TestRecover_Slow(t *testing.T) {
 	l.must("another", "secret", "put", "ml/kept", "f=-")
 	record := l.must("", "audit", "search", "--action", "recover")
 	for _, part := range []string{
-		"gave_up=", lost[0].name, lost[1].name, `by="alice"`, `reason="fire in hall 2"`, "last_index=",
+		"abandoned=", lost[0].name, lost[1].name, `by="alice"`, `reason="fire in hall 2"`, "last_index=",
 	} {
 		if err := within(record, part); err != nil {
 			t.Error(err)
@@ -111,7 +111,7 @@ func TestRecover_Slow(t *testing.T) {
 	stale := lost[0]
 	since := len(stale.log())
 	stale.start()
-	l.await(left.name+" refuses the node that was given up", func() error {
+	l.await(left.name+" rejects the node that was abandoned", func() error {
 		return within(left.log(), "not a member of this cluster")
 	})
 	if st, err := stale.status(); err == nil && !st.GetSealed() {

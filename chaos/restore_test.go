@@ -45,10 +45,11 @@ func TestRestore_Slow(t *testing.T) {
 		restore = append(restore, "--share-file", l.path("given"+strconv.Itoa(i)))
 	}
 	waived := slices.Concat(restore, []string{"--waive", "the hall burnt down"})
-	l.refused(n.hizod(waived...), 1, "nothing was changed")
+	l.rejected(n.hizod(waived...), 1, "nothing was changed")
 	remove(t, n.path("data"))
-	l.refused(n.hizod(restore...), 1, "audit records would be lost", "nothing was changed")
-	l.refused(n.hizod(append(slices.Clone(waived), "--time", "2020-02-02T20:20Z")...), 1, "The cluster would resume at",
+	l.rejected(n.hizod(restore...), 1, "audit records would be lost", "nothing was changed")
+	l.rejected(n.hizod(append(slices.Clone(waived), "--time", "2020-02-02T20:20Z")...), 1,
+		"The cluster would resume at",
 		"the clock may be wrong", "set the clock")
 	done := n.hizod(waived...)
 	if done.code != 0 {
@@ -69,7 +70,7 @@ func TestRestore_Slow(t *testing.T) {
 		login, err = l.Auth().Login(l.ctx(), &hizov1.LoginRequest{User: "admin", Password: []byte(password)})
 		return err
 	})
-	l.refused(l.hizo("", "whoami"), 2, "not logged in, or the login has ended")
+	l.rejected(l.hizo("", "whoami"), 2, "not logged in, or the login has ended")
 	write(t, l.path("admin.token"), login.Token, 0o600)
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
@@ -79,7 +80,7 @@ func TestRestore_Slow(t *testing.T) {
 	}
 	l.must("another", "secret", "put", "ml/kept", "f=-")
 
-	l.refused(l.hizo("", "audit", "verify"), 1, "it says that the cluster was restored from a backup")
+	l.rejected(l.hizo("", "audit", "verify"), 1, "it says that the cluster was restored from a backup")
 	if err := os.Rename(l.path("trust.new"), l.path("trust")); err != nil {
 		t.Fatal(err)
 	}

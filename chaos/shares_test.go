@@ -16,14 +16,14 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// share decrypts operator i's share, 1 to 3, with the operator's own key.
+// share decrypts key holder i's share, 1 to 3, with the key holder's own key.
 func (l *testbed) share(i int) string {
 	l.t.Helper()
-	key, err := os.ReadFile(l.path("operators", strconv.Itoa(i)+".key"))
+	key, err := os.ReadFile(l.path("key-holders", strconv.Itoa(i)+".key"))
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	sealed, err := os.ReadFile(l.path("operators", strconv.Itoa(i)+".share"))
+	sealed, err := os.ReadFile(l.path("key-holders", strconv.Itoa(i)+".share"))
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -60,12 +60,13 @@ func TestWrongShares_Slow(t *testing.T) {
 	alien := foreign.share(1)
 	foreign.nodes[0].end(syscall.SIGKILL)
 
-	at, _ := l.leader() // use the leader: a follower audits rejected shares only once it leads
+	// use the leader, because a follower does not audit rejected shares until it becomes the leader
+	at, _ := l.leader()
 	l.must("", "cluster", "seal", "--yes")
 	for _, n := range l.nodes {
 		l.await(n.name+" is sealed", func() error { return n.isSealed() })
 	}
-	l.refused(l.hizo("", "secret", "get", "ml/kept", "--field", "f"), 2, "sealed", "hizo cluster unseal")
+	l.rejected(l.hizo("", "secret", "get", "ml/kept", "--field", "f"), 2, "sealed", "hizo cluster unseal")
 
 	first := l.share(1)
 	if r := l.enter(at, first); r.code != 0 || !strings.Contains(r.out, "1 of 2") {
@@ -100,7 +101,7 @@ func TestWrongShares_Slow(t *testing.T) {
 	} {
 		l.sub(c.name, func(l *testbed) {
 			r := l.enter(at, c.text)
-			l.refused(r, 2, c.parts...)
+			l.rejected(r, 2, c.parts...)
 			if strings.Contains(r.err, c.text) {
 				l.t.Error("the message repeats what was entered")
 			}
@@ -119,10 +120,10 @@ func TestWrongShares_Slow(t *testing.T) {
 	if err := os.WriteFile(file, []byte(alien+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l.refused(l.hizo("", "cluster", "unseal", "--share-file", file), 2, "another cluster")
+	l.rejected(l.hizo("", "cluster", "unseal", "--share-file", file), 2, "another cluster")
 	l.await("the rejected shares are audited", func() error {
 		return within(l.must("", "audit", "search", "--action", "cluster.unseal", "--decision", "failed"),
-			"share refused")
+			"share rejected")
 	})
 	l.must("", "audit", "verify")
 }

@@ -193,9 +193,9 @@ func (l *testbed) errors() string {
 	return b.String()
 }
 
-// refused fails the test unless r has the given exit code and an error message that contains all of
-// parts.
-func (l *testbed) refused(r result, code int, parts ...string) {
+// rejected fails the test unless r has the given exit code and an error message that contains all
+// of parts.
+func (l *testbed) rejected(r result, code int, parts ...string) {
 	l.t.Helper()
 	if r.code != code {
 		l.t.Errorf("exit code %d, want %d\n%s%s", r.code, code, r.out, r.err)
@@ -427,7 +427,7 @@ func (n *node) failsToStart(parts ...string) {
 		n.testbed.t.Errorf("%s ended with code %d, want 1:\n%s", n.name, code, tail(said, 12))
 	}
 	if strings.Contains(said, "goroutine ") {
-		n.testbed.t.Errorf("%s panicked instead of refusing:\n%s", n.name, tail(said, 40))
+		n.testbed.t.Errorf("%s panicked instead of rejecting:\n%s", n.name, tail(said, 40))
 	}
 	n.testbed.t.Logf("%s", tail(said, 2))
 	for _, part := range parts {

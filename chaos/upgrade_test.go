@@ -17,9 +17,9 @@ import (
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
-// nextLevel simulates the next release. It has one more feature level with a new command, which its
-// leaders propose continuously. That level also allows P-384 identity keys, which its software seal
-// generates.
+// nextLevel holds the source edits that simulate the next release. That release has one more
+// feature level with a new command, which its leaders propose continuously. The new level also
+// allows P-384 identity keys, and the release's software seal generates such keys.
 var nextLevel = []overlay.Edit{
 	{File: "crypto/identity/identity.go", Old: "return []Algorithm{\n", New: `return []Algorithm{
 		{Level: 2, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
@@ -58,9 +58,9 @@ var nextLevel = []overlay.Edit{
 }
 
 // TestRollingUpgrade_Slow upgrades one node at a time to a build with a higher feature level, while
-// clients write. No write fails or is lost, no old node sees an unknown command, and the old build
-// refuses to start once the last node is upgraded. Only then can a node join with a key of the new
-// signature algorithm.
+// clients write. No write may fail or be lost, and no old node may see an unknown command. Once the
+// last node is upgraded, the old build refuses to start. Only then can a node join with a key of
+// the new signature algorithm.
 func TestRollingUpgrade_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -132,7 +132,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	leader, others := l.leader()
 	for i, n := range append([]*node{leader}, others...) {
 		if i == 2 { // one old node is left, so the new leader's proposals are rejected
-			l.await("a leader of the new build is refused", func() error {
+			l.await("a leader of the new build is rejected", func() error {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
@@ -140,7 +140,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 					"this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.start()
-			l.await("a key of the new algorithm is refused", func() error {
+			l.await("a key of the new algorithm is rejected", func() error {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Types of the internal packages that are part of this package's API. They are documented where
-// they are declared.
+// These aliases export types from the internal packages. See the original declarations for
+// documentation.
 type (
 	Config              = replica.Config
 	Transport           = replica.Transport
@@ -39,7 +39,7 @@ type (
 	QuorumError = membership.QuorumError
 )
 
-// Errors that the methods of Node return. They are documented where they are declared.
+// Errors that the methods of Node return. See the original declarations for documentation.
 var (
 	ErrSealed             = replica.ErrSealed
 	ErrNotInitialized     = replica.ErrNotInitialized
@@ -82,13 +82,13 @@ const ServerName = keys.ServerName
 // NewDirectory returns an empty Directory.
 func NewDirectory() *Directory { return replica.NewDirectory() }
 
-// NewTerm returns a Term that commits records through the given leader. If number is 0, the records
-// are valid in any Raft term.
+// NewTerm returns a Term that commits records through the given leader. The number argument is the
+// Raft term in which the records are valid, or 0 for any term.
 func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
 	return replica.NewTerm(leader, number, now)
 }
 
-// WipeReleased zeroes the values in list.
+// WipeReleased overwrites the decrypted secret values in list with zeros.
 func WipeReleased(list []Released) { replica.WipeReleased(list) }
 
 // Every returns an iterator that yields once per interval until ctx is done.
@@ -103,14 +103,14 @@ func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx
 // writes nothing.
 func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
 
-// BoundToSeal reports whether dataDir holds a cluster member's data, which only that member's seal
-// can decrypt.
+// BoundToSeal reports whether dataDir holds a cluster member's data. Only that member's seal device
+// can decrypt such data.
 func BoundToSeal(dataDir string) bool { return replica.BoundToSeal(dataDir) }
 
 // OriginOf returns the name of the cluster's audit log, as it appears in checkpoints.
 func OriginOf(cl fsm.Cluster) string { return checkpoint.OriginOf(cl) }
 
-// IsClientName reports whether s is valid in Config.ClientNames.
+// IsClientName reports whether s is a valid entry for Config.ClientNames.
 func IsClientName(s string) bool { return keys.IsClientName(s) }
 
 // NextKeyRotation returns the next scheduled rotation of k in Unix milliseconds, or 0 if k has no

@@ -198,8 +198,8 @@ func TestUnapprovedMemberGetsNothing_Slow(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{})
 	x := c.Add()
 	c.Join(x)
-	// Once a member that joined later has a certificate, the issuing task has also seen the
-	// unapproved member.
+	// Join a second member and wait for its certificate. By then, the task that issues certificates
+	// must also have seen the unapproved member.
 	y := c.Add()
 	c.Join(y)
 	c.Approve(y.ID)
@@ -230,8 +230,8 @@ func TestQuarantinedMemberGetsNothing_Slow(t *testing.T) {
 	stealAs(t, c, x, c.Nodes[:2])
 }
 
-// An approved member that pretends to be the leader gets no share, because the holder does not find
-// the audit record in its own log.
+// An approved member that pretends to be the leader gets no key share. A node releases its share
+// only after it finds the audit record of the release in its own log.
 func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -251,8 +251,8 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	before := leader.Store().AuditSize()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	// Claim an index that the victims will reach anyway, because they keep committing ticks and
-	// checkpoints while the attacker pauses.
+	// Claim that the record is at the next log index. The victims will reach that index anyway,
+	// because they keep committing ticks and checkpoints while the attacker pauses.
 	th.lead(ctx, term+100, func() uint64 { return leader.Store().Position().Index + 1 }, victims)
 	got := th.steal(ctx, victims)
 	for _, v := range victims { // either victim may be the leader by now, with records that the other has not applied yet

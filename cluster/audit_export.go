@@ -64,8 +64,8 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	return w.Close()
 }
 
-// writeHeader writes the export's header. If WithStart is set, the result proven is the checkpoint
-// at which the header's proof ends.
+// writeHeader writes the export's header. If e.WithStart is set, the header contains a chain of
+// checkpoints, and writeHeader also returns the last checkpoint of that chain.
 func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
 	trust, err := TrustOf(store)
 	if err != nil {
@@ -110,7 +110,7 @@ func (k signers) add(rec *fsm.AuditRecord) {
 }
 
 // formatNote formats a checkpoint as a signed note, omitting signatures whose key is unknown. If a
-// node has had several keys, the note names the one that signed.
+// node has had several keys, formatNote tries each to find the key that created the signature.
 func (k signers) formatNote(c fsm.Checkpoint) (string, error) {
 	n := audit.Note{Checkpoint: audit.Checkpoint{Origin: c.Origin, Size: c.Size, Time: c.Time}}
 	if copy(n.Root[:], c.Root) != len(n.Root) {
@@ -128,7 +128,8 @@ func (k signers) formatNote(c fsm.Checkpoint) (string, error) {
 	return n.Format(), nil
 }
 
-// signersBefore returns the signers known before record seq. It reads only membership records.
+// signersBefore returns the identity keys of all nodes that became members before the audit record
+// with sequence number seq. It reads only the records of membership changes.
 func signersBefore(store *fsm.Store, seq uint64) (signers, error) {
 	k := make(signers)
 	for _, change := range store.SignerChanges(0) {
@@ -152,12 +153,13 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 }
 
 // TrustOf returns the trust anchors for offline verification of the audit log. The anchors are the
-// first record and each record that breaks the chain of signatures, because a majority of the
-// previous members could no longer sign: restores, recoveries, and some member removals.
+// hashes of the first record and of each membership change that a majority of the previous members
+// could not sign. Such changes are restores from a backup, recoveries from quorum loss, and some
+// member removals.
 func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
 
-// TrustAt is like TrustOf for a verification that starts at record from, which may precede the last
-// restore.
+// TrustAt is like TrustOf, but for a verification that starts at the given record number. That
+// record may be older than the last restore from a backup.
 func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 	c, ok := store.Cluster()
 	if !ok {

@@ -75,7 +75,7 @@ func TestCheckpoints(t *testing.T) {
 
 // A node refuses to sign a checkpoint that has a wrong hash, covers fewer records than the node has
 // already signed, or belongs to another cluster. If its "head" file was modified, it signs nothing.
-func TestCheckpointsRefused(t *testing.T) {
+func TestCheckpointsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, CheckpointEvery: time.Hour})
 	c.Init()
@@ -257,8 +257,8 @@ func TestRolledBackHeadFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Restart(n)
-		// Wait for the checkpoint record with this node's signature, which follows the records that
-		// it covers.
+		// Wait until the node has applied the checkpoint that holds its own signature. A checkpoint
+		// comes later in the log than the records that it covers.
 		c.Await("the state", func() bool { cp, ok := n.Store().LatestCheckpoint(); return ok && cp.Size >= last.Size })
 		if _, err := n.SignCheckpoint(t.Context(), next()); !errors.Is(err, cluster.ErrCheckpoint) {
 			t.Errorf("%s: %v", name, err)

@@ -10,9 +10,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Backup writes the state to w as a backup file (package backup). It returns *NotLeaderError on a
-// follower. The file is complete once its audit record is committed and a majority of the members
-// has signed a checkpoint that covers the record. After an error, discard the data written to w.
+// Backup writes the cluster's replicated state to w as a backup file (see package backup). It
+// returns *NotLeaderError on a follower. Before completing the file, Backup commits an audit record
+// for it, and waits until a majority of the members has signed a checkpoint that covers the record.
+// After an error, discard the data written to w.
 func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (fsm.Backup, error) {
 	if !n.Leading() {
 		return fsm.Backup{}, &NotLeaderError{Leader: n.replica.Leader()}
@@ -35,8 +36,8 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		Cluster: fmt.Sprintf("%x", cl.ID), Name: cl.Name, Origin: checkpoint.OriginOf(cl), Created: e.Time,
 		Version: version, Development: cl.Development,
 		Index: e.At.Index, Term: e.At.Term, Records: e.Records, Root: root[:], Bytes: e.Bytes,
-		Threshold: int(deal.Threshold), Operators: int(deal.Count), Deal: cl.OperatorDeal,
-	}, cl.OperatorKey)
+		Threshold: int(deal.Threshold), KeyHolders: int(deal.Count), Deal: cl.KeyHolderDeal,
+	}, cl.KeyHolderKey)
 	if err != nil {
 		return fsm.Backup{}, err
 	}

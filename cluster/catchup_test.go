@@ -31,7 +31,7 @@ func (i *installations) Handle(_ context.Context, r slog.Record) error {
 }
 
 // slowReturn restarts a lagging node and blocks it in a snapshot installation, while the other
-// nodes write and take snapshots. The node is still blocked when slowReturn returns. The since
+// nodes write and take snapshots. The node is still blocked when slowReturn returns. The `since`
 // result is the size of the audit log when the node started.
 func slowReturn(
 	t *testing.T, bound int64,
@@ -46,7 +46,8 @@ func slowReturn(
 	write := func() {
 		for i := range 80 {
 			cmd := record(fmt.Sprint("r", i))
-			// a larger snapshot gets a longer installation timeout
+			// Make the snapshot large, because Raft allows more time for installing a larger
+			// snapshot.
 			cmd.Audits[0].Generation, cmd.Audits[0].Private = 1, make([]byte, 16<<10)
 			c.Must(cmd)
 		}
@@ -69,7 +70,9 @@ func slowReturn(
 	since = c.Leader().Store().AuditSize()
 	c.Restart(away)
 	c.Await("the installation", func() bool { return seen.count.Load() == 1 })
-	for _, n := range c.Running() { // wait for reconnection: redialing takes up to a second, and no log is retained for an unreachable member
+	// wait until the node is reachable again (up to a second), because no log is retained for an
+	// unreachable member
+	for _, n := range c.Running() {
 		c.Await("the others to reach the node", func() bool { return n == away || n.Reaches(away.ID) })
 	}
 	for range 2 {
@@ -109,8 +112,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	})
 }
 
-// maxCompactionGap is the number of entries by which a follower's log compaction may be ahead of
-// the leader's in slowReturn.
+// maxCompactionGap is how many more log entries a follower may have compacted than the leader in
+// slowReturn.
 const maxCompactionGap = 10
 
 func TestKeptLogHasABound_Slow(t *testing.T) {

@@ -131,8 +131,8 @@ func TestCorrectTime(t *testing.T) {
 	}
 }
 
-// Sealed nodes must commit records to unseal, and a leader with a wrong clock accepts none. So that
-// leader has to transfer leadership to a sealed node.
+// Sealed nodes must commit records in order to unseal, but a leader with a wrong clock accepts no
+// records. So that leader has to transfer leadership, even if only sealed nodes are available.
 func TestWrongClockYieldsToSealedVoters(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}

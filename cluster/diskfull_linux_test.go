@@ -124,7 +124,8 @@ func testDiskFull(t *testing.T) {
 
 	// The node with the full disk replicates until its reserve is used up, and then stops. It
 	// acknowledges nothing that it has not stored.
-	w.size.Store(128 << 10) // 128 KiB records write tens of MiB per second on this file system
+	// large records use up the reserve quickly, at tens of MiB per second on this file system
+	w.size.Store(128 << 10)
 	c.Await("the full node stops", func() bool { return first.Status().Disk.Full })
 	w.progress(t, 20)
 	if first.IsLeader() {
@@ -138,7 +139,7 @@ func testDiskFull(t *testing.T) {
 			empty = append(empty, fill(n))
 		}
 	}
-	c.Await("records are refused", func() bool { return w.refused() })
+	c.Await("records are rejected", func() bool { return w.rejected() })
 	before := w.count()
 	if r, err := c.Leader().Propose(t.Context(), record("full")); !errors.Is(err, cluster.ErrDiskFull) {
 		t.Errorf("a record on a full cluster: %+v, %v", r, err)
@@ -222,7 +223,7 @@ func (w *diskWriter) count() int {
 	return len(w.acked)
 }
 
-func (w *diskWriter) refused() bool {
+func (w *diskWriter) rejected() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return errors.Is(w.err, cluster.ErrDiskFull)

@@ -22,17 +22,19 @@ import (
 )
 
 // TestExact is a deterministic simulation of the proposer and the state machine, without Raft. One
-// goroutine uses a random seed to decide what Raft, the network and the scheduler normally decide:
-// which node leads, which deposed leader still believes that it leads, which entries commit, and
-// when a node crashes or a caller gives up. The same seed always gives the same run, so a failure
-// can be reproduced. `go test ./cluster -run TestExact -v -sim.seed N -sim.seeds 1` prints the run
-// of seed N. Every tenth seed runs twice, to check that both runs are identical.
+// goroutine makes the decisions that Raft, the network and the scheduler normally make. It chooses
+// at random which node leads, which deposed leader still believes that it leads, which entries
+// commit, and when a node crashes or a caller gives up.
+//
+// The same seed always gives the same run, so a failure can be reproduced. `go test ./cluster -run
+// TestExact -v -sim.seed N -sim.seeds 1` prints the run of seed N. Every tenth seed runs twice, to
+// check that both runs are identical.
 func TestExact(t *testing.T) {
 	var mu sync.Mutex
-	var calls, linear, refused int
+	var calls, linear, rejected int
 	t.Cleanup(func() {
-		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds,
-			*simSeed, calls, linear, refused)
+		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d rejected after their revocation", *simSeeds,
+			*simSeed, calls, linear, rejected)
 	})
 	for i := range *simSeeds {
 		seed := *simSeed + uint64(i)
@@ -51,7 +53,7 @@ func TestExact(t *testing.T) {
 				x.run()
 				mu.Lock()
 				defer mu.Unlock()
-				calls, linear, refused = calls+len(x.events), linear+x.linear, refused+x.refused
+				calls, linear, rejected = calls+len(x.events), linear+x.linear, rejected+x.rejected
 			}
 			synctest.Test(t, once)
 			if i%10 != 0 {
@@ -87,7 +89,7 @@ type exact struct {
 	logins  int
 	login   string // most recent login that got a response; "" before the first
 
-	linear, refused int
+	linear, rejected int
 }
 
 // exactNode is a simulated node with a fake Raft, which holds the single entry that the proposer
@@ -104,16 +106,16 @@ type exactNode struct {
 type exactEntry struct {
 	data     []byte
 	response any
-	answer   chan error // buffered channel of capacity 1
+	done     chan error // buffered channel of capacity 1
 }
 
 func (n *exactNode) ApplyLog(l raft.Log, _ time.Duration) raft.ApplyFuture {
-	n.held = &exactEntry{data: l.Data, answer: make(chan error, 1)}
+	n.held = &exactEntry{data: l.Data, done: make(chan error, 1)}
 	return n.held
 }
 
 // Error blocks until the entry's outcome is known. It must be called only once.
-func (e *exactEntry) Error() error  { return <-e.answer }
+func (e *exactEntry) Error() error  { return <-e.done }
 func (e *exactEntry) Response() any { return e.response }
 func (e *exactEntry) Index() uint64 { return 0 }
 
@@ -210,7 +212,7 @@ func (x *exact) commit() {
 func (x *exact) completeEntry(n *exactNode, err error) {
 	held := n.held
 	n.held = nil
-	held.answer <- err
+	held.done <- err
 	synctest.Wait()
 }
 
@@ -272,7 +274,7 @@ func (x *exact) crash(n *exactNode) {
 	held := n.held
 	n.proposer.Shutdown()
 	if held != nil {
-		held.answer <- raft.ErrRaftShutdown
+		held.done <- raft.ErrRaftShutdown
 	}
 	after := n.fs.CrashClone(vfs.CrashCloneCfg{
 		UnsyncedDataPercent: x.rng.IntN(101), RNG: rand.New(rand.NewPCG(x.rng.Uint64(), 1)),
@@ -362,15 +364,15 @@ func (x *exact) startCall(c *exactClient) {
 func (x *exact) next(c *exactClient) *exactCall {
 	path := fmt.Sprintf("k%d", x.rng.IntN(2))
 	e := history.Event{Kind: history.Reveal, Key: "v/" + path}
-	request, refused := x.requestID(), false
+	request, rejected := x.requestID(), false
 	read := func(login string) func(*fsm.Store) fsm.Command {
 		return func(store *fsm.Store) (cmd fsm.Command) {
-			cmd, refused = simReveal(store, path, login)
+			cmd, rejected = simReveal(store, path, login)
 			return cmd
 		}
 	}
 	call := &exactCall{event: e}
-	released := func(r fsm.Result, err error) history.Event { return simReleased(call.event, r, refused, err) }
+	released := func(r fsm.Result, err error) history.Event { return simReleased(call.event, r, rejected, err) }
 	switch k := x.rng.IntN(100); {
 	case k < 25:
 		call.command, call.outcome = read(""), released
@@ -472,7 +474,7 @@ func (x *exact) run() {
 	}
 	x.logf("state %x", hash)
 	var violations []string
-	x.linear, x.refused, violations = simVerify(stores[0], x.events)
+	x.linear, x.rejected, violations = simVerify(stores[0], x.events)
 	for _, v := range violations {
 		x.t.Error(v)
 	}
@@ -480,7 +482,7 @@ func (x *exact) run() {
 		held := n.held
 		n.proposer.Shutdown()
 		if held != nil {
-			held.answer <- raft.ErrRaftShutdown
+			held.done <- raft.ErrRaftShutdown
 		}
 		if err := n.store.Close(); err != nil {
 			x.t.Error(err)

@@ -27,8 +27,7 @@ func TokenWithOtherSecret(text string) (string, error) {
 	return t.Text(), nil
 }
 
-// AskForShare requests a member's share of the current deal, even if this node is not entitled to
-// it.
+// AskForShare requests a member's current key share, even if this node is not entitled to it.
 func (n *Node) AskForShare(ctx context.Context, holder string) error {
 	cl, _ := n.store.Cluster()
 	stored, ok := n.store.Deal(cl.Deal)
@@ -178,8 +177,8 @@ func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 // DropKeys seals only this node, as a root key rotation can.
 func (n *Node) DropKeys() { n.keys.Seal() }
 
-// EndCooldown cancels the cooldown that a preferred leader observes after a short term. It reports
-// whether a cooldown was set.
+// EndCooldown cancels the cooldown, the time that a preferred leader waits after a short term
+// before it takes leadership back. It reports whether a cooldown was set.
 func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
 // Reaches reports whether this node can reach another member.

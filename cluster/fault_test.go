@@ -124,7 +124,7 @@ func TestCutLeader(t *testing.T) {
 }
 
 // Neither a follower nor a minority of the nodes accepts records.
-func TestFollowerRefuses(t *testing.T) {
+func TestFollowerRejects(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	leader := c.Leader()

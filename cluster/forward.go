@@ -22,22 +22,24 @@ import (
 //	commitOwnRecord  its own: it was unsealed, or it releases its share
 //	ForwardRecord    audit records of its clients' requests
 //
-// Before it releases anything, the follower waits until it has applied the record and found it in
-// its own log, because it does not trust the leader's response alone. The leader's side is
-// handleForwarded.
+// The follower does not trust the leader's response alone. It waits until it has applied the record
+// and found it in its own log. Only then does it take the audited action, such as sending its share
+// of the root key to another node. The leader handles forwarded records in handleForwarded.
 
-// Limits on what a member may forward. The rate is in bytes, because bytes are what fills the log.
+// Limits on the records that a member may forward to the leader. The rate limit counts bytes rather
+// than records, because its purpose is to limit the growth of the log.
 const (
 	maxForwarded       = 128 << 10 // maximum bytes of a record about a client's request
 	maxForwardedOwn    = 4096      // maximum bytes of a record about the member itself
-	maxForwardedAudits = 64        // maximum audit records per forwarded record
+	maxForwardedAudits = 64        // maximum number of audit records in one forwarded command
 	maxForwardText     = 16 << 10  // maximum bytes of an audit record's encrypted part
-	forwardMinCost     = 1 << 10   // minimum bytes charged to the rate limit per record
+	forwardMinCost     = 1 << 10   // a smaller record counts as this many bytes toward the rate limit
 	forwardRate        = 512 << 10 // bytes per second per member
 	forwardBurst       = 2 << 20
 )
 
-// viaPrefix precedes the ID of the forwarding member at the end of an audit record's detail.
+// viaPrefix marks a forwarded audit record. The leader appends it, followed by the ID of the
+// forwarding member, to the record's Detail field.
 const viaPrefix = "via="
 
 // forwardedActions are the actions for which a member may forward an audit record with the decision
@@ -47,8 +49,8 @@ var forwardedActions = []string{"watch"}
 // errNoRecord means that this node's log lacks a record that the leader reported as committed.
 var errNoRecord = errors.New("the leader said that the record is committed, but this node's log does not have it")
 
-// forward sends a record to the leader, and returns once this node has found the given audits in
-// its own log. It makes one attempt, with a timeout of five seconds.
+// forward sends an encoded command to the leader, and returns once this node has found the
+// command's audit records in its own log. It makes one attempt, with a timeout of five seconds.
 func (n *Node) forward(ctx context.Context, encoded []byte, principal string, audits []fsm.Audit) (fsm.Result, error) {
 	leader := n.replica.Leader().ID
 	if leader == "" || leader == n.cfg.ID {
@@ -60,8 +62,8 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 	reply, err := n.peers.Client(leader).Forward(ctx, &peerpb.ForwardRequest{Command: encoded})
 	if err != nil {
 		err = replica.FromStatusError(err)
-		_, refused := errors.AsType[*replica.RemoteError](err)
-		if _, unknown := errors.AsType[*UnknownOutcomeError](err); refused || unknown {
+		_, rejected := errors.AsType[*replica.RemoteError](err)
+		if _, unknown := errors.AsType[*UnknownOutcomeError](err); rejected || unknown {
 			return fsm.Result{}, err
 		}
 		return fsm.Result{}, &UnknownOutcomeError{Err: err} // the connection may have failed after the record arrived
@@ -76,9 +78,9 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 	return result, nil
 }
 
-// waitForAuditRecords waits until this node has applied the log entry named in result, and checks
-// that the entry produced all the given audit records. The after argument is the applied index
-// before the record was sent.
+// waitForAuditRecords waits until this node has applied the log entry at result.Index, and checks
+// that the entry produced all the given audit records. The `after` argument is the index that this
+// node had applied before it forwarded the command.
 func (n *Node) waitForAuditRecords(
 	ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit,
 ) error {
@@ -110,9 +112,10 @@ func (n *Node) waitForAuditRecords(
 	return errNoRecord
 }
 
-// commitOwnRecord commits one of this node's own records through the current leader, and returns
-// the index of its entry. It retries until ctx is done, because leadership may be changing. It also
-// retries after an unknown outcome, so the record must be safe to apply twice.
+// commitOwnRecord commits a record about this node through the current leader, and returns the
+// record's Raft log index. It retries until ctx is done, because leadership may be changing. It
+// also retries when an attempt may or may not have been committed, so the record must be safe to
+// apply twice.
 func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint64, err error) {
 	const first, maxWait = 20 * time.Millisecond, 500 * time.Millisecond
 	encoded, err := replica.EncodeRecord(cmd)
@@ -146,12 +149,13 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 }
 
 // ForwardRecord commits the audit records of a client request that this node handled. A follower
-// forwards them to the leader. cmd must have no body, and each audit record must have an encrypted
-// part. A sealed node can forward only failed unauthenticated attempts, such as a wrong operator
-// share.
+// forwards them to the leader. cmd.Body must be nil, and each audit record must have an encrypted
+// part. A sealed node can forward only the failures of unauthenticated requests, such as an unseal
+// attempt with a wrong share.
 //
-// It returns the errors of Propose; a rejection by Apply is reported in the result. After an
-// unknown outcome the record may be forwarded again, and may then appear in the log twice.
+// It returns the same errors as Propose. If the state machine rejects the record, that is reported
+// in the result. After an *UnknownOutcomeError the record may be forwarded again, and may then
+// appear in the log twice.
 func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if n.IsLeader() {
 		return n.Propose(ctx, cmd)
@@ -233,9 +237,10 @@ func isPrintable(s string, most int) bool {
 	return len(s) <= most && utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// handleForwarded proposes a forwarded record on the leader. Audit records about a member's clients
-// are kept unchanged, except that the member's ID is added. For a record about the member itself,
-// only the body is kept, and the audit record is rebuilt from the caller's authenticated identity.
+// handleForwarded runs on the leader, and proposes a command that a member forwarded. Audit records
+// about the member's clients are kept unchanged, except that the member's ID is added. If the
+// command is about the member itself, only its body is kept. Its audit record is rebuilt from the
+// member's authenticated identity.
 func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
 	if !replica.IsTrusted(from) {
 		return fsm.Result{}, fmt.Errorf("%s is not approved: %w", from.ID, ErrNotAllowed)
@@ -245,7 +250,8 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	}
 	var err error
 	if cmd.Body == nil {
-		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() { // a sealed leader cannot verify the member's MAC
+		// a sealed leader lacks the key to check that the sender's membership record is authentic
+		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() {
 			err = ErrSealed
 		}
 		cmd = fsm.Command{Principal: cmd.Principal, Reads: cmd.Reads, Audits: markForwarded(cmd.Audits, from.ID)}
@@ -261,7 +267,8 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	return n.Propose(ctx, cmd)
 }
 
-// rebuildMemberRecord validates a member's own record, and rebuilds it from its body.
+// rebuildMemberRecord validates a command that a member forwarded about itself. It returns a new
+// command with the same body and a newly built audit record.
 func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, error) {
 	if size > maxForwardedOwn {
 		return fsm.Command{}, ErrTooLarge
@@ -277,9 +284,9 @@ func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, e
 		}
 		return replica.NodeCommand(from, b, keys.ShareReleaseAudit(*b)), nil
 	case *fsm.Unsealed:
-		// A member may report that another member was unsealed only when it distributes the root
-		// key (keys.Manager.DistributeRootKey).
-		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodOperators)
+		// A member normally reports only its own unsealing. It may report the unsealing of another
+		// member only if it sent the root key to that member (keys.Manager.DistributeRootKey).
+		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodKeyHolders)
 		if !own && (b.Node == from || b.Method != keys.MethodRootTransfer) {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the unsealing of %s: %w", from, b.Node, ErrNotAllowed)
 		}

@@ -9,12 +9,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// runSealHealthTask transfers leadership when this leader's seal stops responding. Such a leader
-// keeps replicating over existing streams, but it cannot sign checkpoints or authenticate new
-// streams, so restarted nodes could not reach it.
+// runSealHealthTask transfers leadership when this leader's seal device stops responding. Such a
+// leader can still replicate over existing connections. But it cannot sign audit checkpoints or
+// authenticate new connections, so restarted nodes could not reach it.
 //
-// If every node has lost its HSM, a transfer does not help. So a node transfers for this reason at
-// most once a minute.
+// If the seal devices of all nodes are down, leadership would move from node to node endlessly. To
+// limit that, a node gives up leadership for this reason at most once a minute.
 func (n *Node) runSealHealthTask(ctx context.Context) {
 	const pause, limit, between = time.Second, 2 * time.Second, time.Minute
 	failed := 0
@@ -22,11 +22,13 @@ func (n *Node) runSealHealthTask(ctx context.Context) {
 		check, cancel := context.WithTimeout(ctx, limit)
 		err := n.cfg.Seal.Healthy(check)
 		cancel()
-		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // ErrBusy is overload, which a transfer would only move to the next leader
+		// a busy seal device is not a failure: a new leader would get the same load
+		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil {
 			failed = 0
 			continue
 		}
-		// Ignore a single failure, because the seal reopens a lost session.
+		// Ignore a single failure, because the seal reconnects by itself after losing its HSM
+		// session.
 		if failed++; failed < 2 || time.Since(n.lastSealTransfer) < between {
 			continue
 		}

@@ -44,8 +44,9 @@ func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// A node that has lost its HSM can still be elected over its existing streams. It cannot sign a
-// clock reading, so it never accepts records. It must still transfer leadership to another node.
+// A node that has lost its HSM can still be elected over its existing streams. As the leader it
+// never accepts records, because it cannot sign a reading of its clock. It must therefore transfer
+// leadership to another node.
 func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

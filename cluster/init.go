@@ -20,11 +20,12 @@ import (
 
 // InitRequest describes a new cluster.
 type InitRequest struct {
-	Name      string
-	Operators int // number of operator shares
-	Threshold int // shares needed to unseal
-	// Recipients are the operators' age recipients, in share order. Later rotations encrypt the new
-	// shares to them. Init itself returns unencrypted shares.
+	Name       string
+	KeyHolders int // number of key holder shares
+	Threshold  int // shares needed to unseal
+	// Recipients are the key holders' public keys for the age encryption tool, in the same order as
+	// the shares. Later key rotations encrypt the new shares to these keys. Init itself returns
+	// unencrypted shares.
 	Recipients []string
 
 	// The first users enroll with a one-time code. These fields are the code's hash, the roles that
@@ -34,17 +35,17 @@ type InitRequest struct {
 	EnrollmentTTL   time.Duration
 
 	Development     bool
-	RequireHardware bool // reject members with a software seal
+	RequireHardware bool // reject members that use a software seal instead of a hardware device
 }
 
-// InitResult contains the operators' shares. The cluster keeps no copy of them.
+// InitResult contains the key holders' shares. The cluster keeps no copy of them.
 type InitResult struct {
 	ClusterID [16]byte
 	Shares    []shares.Share
 	CA        []byte // PEM-encoded CA certificate
 }
 
-// ErrInitSeal means that Init failed with a seal error before it changed anything.
+// ErrInitSeal means that Init failed because of the seal device, before it changed anything.
 var ErrInitSeal = errors.New("the cluster was not initialized")
 
 var errInitBadRequest = errors.New("init: bad request")
@@ -60,13 +61,14 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 		return InitResult{}, ErrAlreadyInitialized
 	}
 	if req.Development && !n.cfg.Development {
-		return InitResult{}, fmt.Errorf("%w: only hizod dev makes development clusters", errInitBadRequest)
+		return InitResult{}, fmt.Errorf("%w: only hizod dev creates development clusters", errInitBadRequest)
 	}
 	if req.RequireHardware && n.cfg.Seal.Kind() == seal.Software {
 		return InitResult{}, fmt.Errorf(
 			"%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
-	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // probe again, because Open may have run days ago
+	// the seal device was checked at startup, but that may have been days ago
+	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil {
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
 	if len(req.EnrollmentRoles) == 0 {
@@ -122,12 +124,12 @@ func makeGenesis(
 	var id [16]byte
 	rand.Read(id[:])
 	now := cfg.Clock().UnixMilli()
-	seed, deal, list, err := shares.Split(id, shares.OperatorSet, req.Threshold, req.Operators)
+	seed, deal, list, err := shares.Split(id, shares.KeyHolderSet, req.Threshold, req.KeyHolders)
 	if err != nil {
 		return fail(err)
 	}
 	defer seed.Wipe()
-	operators, err := keyring.OperatorKey(seed)
+	keyHolders, err := keyring.KeyHolderKey(seed)
 	if err != nil {
 		return fail(err)
 	}
@@ -136,7 +138,7 @@ func makeGenesis(
 	if err != nil {
 		return fail(err)
 	}
-	operatorRoot, err := keyring.SealForOperators(operators.Public(), root,
+	keyHolderRoot, err := keyring.SealForKeyHolders(keyHolders.Public(), root,
 		keyring.Context{Cluster: id, Generation: 1, Deal: deal.ID})
 	if err != nil {
 		return fail(err)
@@ -181,14 +183,15 @@ func makeGenesis(
 	genesis.Cluster = fsm.Cluster{
 		ID: id, Name: req.Name, Created: now, Development: req.Development, RequireHardware: req.RequireHardware,
 		RootGeneration: 1, RootID: rootID[:], MACGeneration: 1, AuditGeneration: 1, AuditPublicKey: auditKey.Public(),
-		CA: ca, OperatorDeal: dealBody, OperatorKey: operators.Public(), OperatorRoot: operatorRoot,
-		OperatorRecipients: req.Recipients,
+		CA: ca, KeyHolderDeal: dealBody, KeyHolderKey: keyHolders.Public(), KeyHolderRoot: keyHolderRoot,
+		KeyHolderRecipients: req.Recipients,
 	}
 	genesis.Member = fsm.Member{
 		ID: cfg.ID, PeerAddr: cfg.AdvertisePeer, ClientAddr: cfg.AdvertiseClient,
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
-	// Clients trust only the CA from now on, so this node needs its certificate immediately.
+	// After initialization, clients accept only certificates signed by the cluster's CA, so this
+	// node needs such a certificate immediately.
 	genesis.Member.ClientCert, err = keys.SignNodeCertificates(ring, ca, genesis.Member, serving,
 		cfg.ClientNames, cfg.Clock())
 	if err != nil {
@@ -212,9 +215,9 @@ func makeGenesis(
 	return genesis, root, list, nil
 }
 
-// bootstrap makes this node the only voter of a new Raft cluster. Raft returns ErrCantBootstrap if
-// a log already exists. An existing log whose only voter is this node was left by an Init that
-// crashed, and is reused.
+// bootstrap makes this node the only voter of a new Raft cluster. If a Raft log already exists and
+// this node is its only voter, an earlier Init crashed, and bootstrap reuses the log. Any other
+// existing log results in ErrAlreadyInitialized.
 func (n *Node) bootstrap(ctx context.Context) error {
 	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),

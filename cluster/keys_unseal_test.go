@@ -21,7 +21,7 @@ func text(t *testing.T, s shares.Share) string {
 	return out
 }
 
-// All nodes were off for a year. When they start, they unseal each other without operators.
+// All nodes were off for a year. When they start, they unseal each other without key holders.
 func TestColdRestartAYearLater(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -69,7 +69,7 @@ func TestColdRestart(t *testing.T) {
 	}
 }
 
-func TestOperatorsUnseal(t *testing.T) {
+func TestKeyHoldersUnseal(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	c.Init()
@@ -122,7 +122,9 @@ func TestOperatorsUnseal(t *testing.T) {
 	if _, err := n.Keyring(); err != nil {
 		t.Fatalf("keyring after the unseal: %v", err)
 	}
-	if !audited(t, n, func(r fsm.AuditRecord) bool { return r.Action == "unseal" && r.Detail == "method=operators" }) {
+	if !audited(t, n, func(r fsm.AuditRecord) bool {
+		return r.Action == "unseal" && r.Detail == "method=key-holders"
+	}) {
 		t.Error("the unsealing was not recorded")
 	}
 }
@@ -177,7 +179,7 @@ func TestSealFlag(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p, err := follower.Keys().SubmitShare(ctx, text(t, c.Shares[1])); err != nil || !p.Done {
-		t.Fatalf("operators at a follower: %+v, %v", p, err)
+		t.Fatalf("key holders at a follower: %+v, %v", p, err)
 	}
 	c.AwaitReady()
 	if cl, _ := c.Leader().Store().Cluster(); cl.Sealed {
@@ -211,9 +213,9 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 		if holder == victim {
 			continue
 		}
-		// Retry, because a reshare that excludes the quarantined node may commit meanwhile. The
-		// node then requests a share of the new deal.
-		c.Await("a refusal by "+holder.ID, func() bool {
+		// Retry, because a reshare that excludes the quarantined node may commit in the meantime.
+		// The next request then asks for one of the new shares.
+		c.Await("a rejection by "+holder.ID, func() bool {
 			err := victim.AskForShare(t.Context(), holder.ID)
 			if err == nil {
 				t.Fatalf("%s gave a quarantined node its share", holder.ID)
@@ -224,7 +226,7 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 	if !audited(t, c.Leader(), func(r fsm.AuditRecord) bool {
 		return r.Action == "share.release" && r.Resource == "node/"+victim.ID && r.Outcome == fsm.CodeDenied
 	}) {
-		t.Error("the refusal is not in the audit log")
+		t.Error("the rejection is not in the audit log")
 	}
 	if !victim.Status().Sealed {
 		t.Fatal("a quarantined node unsealed")
@@ -239,8 +241,8 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 	c.AwaitReady() // the node auto-unseals once its quarantine is lifted
 }
 
-// A sealed leader transfers leadership to an unsealed voter. A cluster of two voters has no node
-// shares, so the restarted node stays sealed.
+// A sealed leader transfers leadership to an unsealed voter. The test uses two voters, because such
+// a cluster has no node shares for auto-unseal, so a restarted node stays sealed.
 func TestSealedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})

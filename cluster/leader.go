@@ -19,9 +19,9 @@ var (
 	errNewTerm  = errors.New("a new term has begun")
 )
 
-// followLeadership starts and stops the leader tasks as Raft reports leadership changes. It acts
-// only on the latest notification. Two consecutive true values mean that this node lost and
-// regained leadership.
+// followLeadership starts and stops the leader's background tasks as Raft reports leadership
+// changes. If several notifications are pending, it acts only on the latest. Receiving true twice
+// in a row therefore means that this node lost and regained leadership.
 func (n *Node) followLeadership() {
 	end := func(error) {}
 	defer func() { end(ErrShutdown) }()
@@ -61,9 +61,9 @@ func (n *Node) followLeadership() {
 	}
 }
 
-// lead runs one term as leader, until its tasks have returned. Raft notifies before the term's
-// first entry commits, and the state includes all earlier terms only after a Barrier. Records that
-// arrive before then wait in the proposer.
+// lead runs one term as leader, and returns when all its tasks have returned. Raft reports
+// leadership before this node has applied the entries of earlier terms, so lead first waits for a
+// Barrier. Records that arrive in the meantime are queued in the proposer.
 func (n *Node) lead(ctx context.Context) {
 	n.replica.Proposer.Hold()
 	term := n.Term()
@@ -71,7 +71,9 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	// start this task first: without a working seal the clock is never confirmed
+	// Start the health check of the seal device before the clock check. The clock check needs a
+	// signature from that device, so it blocks forever if the device is broken. The health check
+	// then transfers leadership.
 	wg.Go(func() { n.runSealHealthTask(ctx) })
 	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
@@ -87,7 +89,9 @@ func (n *Node) lead(ctx context.Context) {
 		return
 	}
 	n.log.Info("leads", "term", term.Number(), "sealed", n.keys.Sealed())
-	wg.Go(func() { clockTask.Run(ctx) }) // start before the other tasks, whose records may wait for a clock check
+	// start this task first, because the records of other tasks may be held until it has checked
+	// the clock
+	wg.Go(func() { clockTask.Run(ctx) })
 	wg.Go(func() { n.membership.RunHealthTask(ctx) })
 	wg.Go(func() { n.membership.RunReconcileTask(ctx, term) })
 	wg.Go(func() { n.keys.RunReshareTask(ctx, term) })
@@ -101,9 +105,9 @@ func (n *Node) lead(ctx context.Context) {
 	}
 }
 
-// waitForBarrier waits until this leader has applied all earlier entries. Raft rejects a barrier
-// while a leadership transfer is in progress. The node may still be the leader afterwards, and
-// would then never accept records, so that error is retried.
+// waitForBarrier waits until this leader has applied all earlier entries. It retries if Raft
+// rejects the barrier because a leadership transfer is in progress. Without the retry, a failed
+// transfer would leave this node as a leader that never accepts records.
 func (n *Node) waitForBarrier(ctx context.Context) error {
 	for {
 		err := replica.AwaitFuture(ctx, n.replica.Raft.Barrier(0))
@@ -138,13 +142,13 @@ func (n *Node) runSealedLeaderTask(ctx context.Context) {
 	}
 }
 
-// Leading reports whether this node is the leader and accepts records: its term has begun and its
-// clock is confirmed.
+// Leading reports whether this node is the leader and accepts records. That requires that it has
+// applied all entries of earlier terms, and that a majority has confirmed its clock.
 func (n *Node) Leading() bool { return n.IsLeader() && n.replica.Proposer.Accepting() }
 
-// TermBegun reports whether this node believes that it leads and has applied all entries of earlier
-// terms. Until then its state may lack a token that was just issued. LeaderChanged signals when
-// this becomes true.
+// TermBegun reports whether this node believes that it is the leader and has applied all entries of
+// earlier terms. Until then, its state may lack recent writes, such as a newly issued token.
+// LeaderChanged signals when the result becomes true.
 func (n *Node) TermBegun() bool {
 	return n.IsLeader() && n.begun.Load() == n.replica.Raft.CurrentTerm()
 }
@@ -169,10 +173,10 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 	return info, info.ID != ""
 }
 
-// ProxyTarget returns the ID of the leader to which a follower can proxy client connections, or ""
-// if no other node leads. A trusted node proxies through the leader's peer port, and the port
-// result is empty. An untrusted node is not allowed to do that, so the port result is the leader's
-// client address.
+// ProxyTarget returns the ID of the leader to which this follower can proxy client connections, or
+// "" if no other node leads. The second result says where to connect. For a trusted node it is
+// empty, which means the leader's peer port. An untrusted node is not allowed to proxy through the
+// peer port, so it gets the leader's client address.
 func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.replica.Leader()
 	if info.ID == n.cfg.ID {
@@ -188,8 +192,9 @@ func (n *Node) ProxyTarget() (leader, port string) {
 	return "", ""
 }
 
-// LeaderChanged returns a channel that is closed when this node observes a change or loss of the
-// leader, and when its own term has begun. Get the channel before calling Leader or TermBegun.
+// LeaderChanged returns a channel that is closed when the leader changes or is lost, and when
+// TermBegun becomes true. To avoid missing a change, get the channel before calling Leader or
+// TermBegun.
 func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next() }
 
 // TransferLeadership transfers leadership to the voter with the given ID, or to the best candidate
@@ -197,8 +202,10 @@ func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next()
 // and are then redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
 // ErrLeadershipTransfer. After an error this node usually still leads; call Leader to find out.
 //
-// A transfer overrides Config.PreferredLeader. A named successor keeps leadership for its term. If
-// no successor is named, this node stops being preferred until it restarts or leads again.
+// A manual transfer overrides Config.PreferredLeader, so that leadership does not move straight
+// back. If the caller names the new leader, that node does not hand leadership to a preferred
+// leader during its term. Otherwise this node stops being a preferred leader until it restarts or
+// leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	if err := n.membership.Leadership.Transfer(ctx, "asked for", to); err != nil {
 		return err
@@ -207,9 +214,9 @@ func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	return nil
 }
 
-// LeaderPosition returns the leader's applied index, from which this node can compute its lag.
-// Raft's commit index is not enough, because a follower that lacks entries does not learn the
-// latest one.
+// LeaderPosition returns the leader's applied index, from which this node can compute its lag. The
+// local Raft commit index would hide the lag, because on a follower it never exceeds the entries
+// that the follower has received.
 func (n *Node) LeaderPosition(ctx context.Context) (uint64, error) {
 	leader := n.replica.Leader().ID
 	switch leader {

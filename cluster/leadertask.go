@@ -9,9 +9,10 @@ import (
 // task must return when ctx is done.
 type LeaderTask func(ctx context.Context, n *Node, t *Term)
 
-// serializeTask makes each run of task wait until the previous term's run has returned. The new
-// term itself does not wait: a backup can hang in a write to a file server that no context cancels,
-// and that must not block all writes to the cluster.
+// serializeTask wraps a task so that its run in a new term waits until its run in the previous term
+// has returned. The rest of the new term starts without waiting. A task can hang even after its
+// context is canceled, for example a backup to a dead file server, and such a hang must not block
+// all writes to the cluster.
 func serializeTask(task LeaderTask) LeaderTask {
 	turn := make(chan struct{}, 1)
 	return func(ctx context.Context, n *Node, t *Term) {

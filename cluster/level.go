@@ -10,10 +10,11 @@ import (
 )
 
 // Feature levels (fsm/level.go) let two builds coexist during a rolling upgrade. Each node
-// announces the highest level that its build supports, and the leader raises the cluster's level
-// once every member supports a higher one. Until then no record of the higher level is proposed, so
-// no node receives a record that it cannot decode. The level never decreases: an older build
-// refuses to start, to join, and to apply the raise.
+// announces the highest level that its build supports. The leader raises the cluster's level once
+// every member supports a higher level. Until then, no record that needs the higher level is
+// proposed, so no node receives a record that it cannot decode. The level never decreases. A build
+// that does not support the cluster's level cannot start, join, or apply the record that raised the
+// level.
 
 // LevelError means that a command needs a higher feature level than the cluster's. Nothing was
 // proposed.
@@ -30,8 +31,9 @@ func (e *LevelError) Error() string {
 	return fmt.Sprintf("this needs feature level %d, and the cluster is at %d: %s", e.Needs, e.Has, who)
 }
 
-// checkLevel rejects a record above the cluster's feature level. The level applied on this node
-// never exceeds the committed one, so every member supports the records that pass.
+// checkLevel rejects a record that needs a higher feature level than the cluster has. It reads the
+// level from this node's state, which can lag behind the committed level but never exceeds it. So
+// every member supports any record that checkLevel accepts.
 func (n *Node) checkLevel(cmd fsm.Command) error {
 	needs, has := cmd.Since(), n.store.Level()
 	if _, first := cmd.Body.(*fsm.Genesis); needs <= has || first {
@@ -46,8 +48,8 @@ func (n *Node) checkLevel(cmd fsm.Command) error {
 	return e
 }
 
-// runLevelTask raises the cluster's level when every member supports a higher one. That includes
-// members that are down or awaiting approval, because they will apply the log too.
+// runLevelTask raises the cluster's feature level when every member supports a higher level.
+// Members that are down or awaiting approval count too, because they will also apply the log.
 func (n *Node) runLevelTask(ctx context.Context, t *Term) {
 	n.replica.Reconcile(ctx, func() error {
 		members := n.store.Members()

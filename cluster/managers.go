@@ -13,7 +13,7 @@ import (
 // KeyManager is the part of a node's key management that other packages may use. It gives no access
 // to the root key or to shares. The methods are documented at keys.Manager.
 type KeyManager interface {
-	// Unsealing by operators.
+	// Unsealing by key holders.
 	Progress() UnsealProgress
 	CheckShare(text string) (ShareHolder, error)
 	SubmitShare(ctx context.Context, text string) (UnsealProgress, error)
@@ -21,7 +21,7 @@ type KeyManager interface {
 	// Key rotation. The caller authorizes and proposes the returned records.
 	CheckRotatable(subject string) error
 	VaultKeyBody(vault string) (fsm.KeyAdd, error)
-	OperatorsBody(recipients []string, threshold int) (fsm.OperatorsPropose, error)
+	KeyHoldersBody(recipients []string, threshold int) (fsm.KeyHoldersPropose, error)
 
 	// The certificate authority, and TLS for clients.
 	SignByCA(statement []byte) ([]byte, error)

@@ -118,7 +118,7 @@ type lineCount struct{ atomic.Int64 }
 
 func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil }
 
-func TestRefusalsOfThePeerPortAreCounted_Slow(t *testing.T) {
+func TestRejectionsOfThePeerPortAreCounted_Slow(t *testing.T) {
 	t.Parallel()
 	var lines lineCount
 	c := clustertest.New(t, clustertest.Options{

@@ -52,10 +52,10 @@ func TestJoinTokens(t *testing.T) {
 		t.Errorf("join of a member: %v", err)
 	}
 	if len(first.Store().Members()) != 1 {
-		t.Fatalf("members after refused joins: %+v", first.Store().Members())
+		t.Fatalf("members after rejected joins: %+v", first.Store().Members())
 	}
 	if !audited(t, first, func(r fsm.AuditRecord) bool { return r.Action == "join" && r.Decision == fsm.Failed }) {
-		t.Error("refused joins were not recorded")
+		t.Error("rejected joins were not recorded")
 	}
 
 	if err := join(second, good); err != nil {
@@ -154,12 +154,12 @@ func withSecret(t *testing.T, token string) string {
 func TestInitTwice(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	c.Init()
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err,
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{KeyHolders: 1, Threshold: 1}); !errors.Is(err,
 		cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a cluster: %v", err)
 	}
 	c.Restart(c.Nodes[0])
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err,
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{KeyHolders: 1, Threshold: 1}); !errors.Is(err,
 		cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a restarted cluster: %v", err)
 	}
@@ -196,7 +196,7 @@ func TestRemoveRotatesTheRoot(t *testing.T) {
 			t.Errorf("key %s/%d is still wrapped by root generation %d", k.Purpose, k.Generation, k.RootGeneration)
 		}
 	}
-	// After all nodes restart, both auto-unseal and the existing operator shares recover the new
+	// After all nodes restart, both auto-unseal and the existing key holder shares recover the new
 	// root key.
 	for _, n := range c.Running() {
 		c.Kill(n)
@@ -230,7 +230,7 @@ func TestRemovedLeaderDropsItsKeys(t *testing.T) {
 }
 
 // The last remaining member rotates the root key too, because the removed members' shares can
-// recover the old one. It gets no new share, so operators have to unseal it.
+// recover the old one. It gets no new share, so key holders have to unseal it.
 func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -277,6 +277,6 @@ func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.Await("operators to have unsealed it", func() bool { return !last.Status().Sealed })
+	c.Await("key holders to have unsealed it", func() bool { return !last.Status().Sealed })
 	c.Must(record("list"))
 }

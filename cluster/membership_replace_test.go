@@ -16,8 +16,8 @@ import (
 )
 
 // A node that has lost its disk rejoins under the same name, once with its old HSM and once with a
-// new HSM. It has to be removed first, because past quorums relied on its log, and its old share
-// helps to recover the old root key.
+// new HSM. It has to be removed from the cluster first, for two reasons: past quorums relied on the
+// log that it lost, and its old share could help to recover the old root key.
 func TestReplace_Slow(t *testing.T) {
 	t.Parallel()
 	for name, keepsKey := range map[string]bool{

@@ -45,7 +45,7 @@ func membership(t *testing.T, c *clustertest.Cluster, settings fsm.Membership) {
 	})
 }
 
-// holders returns the members that have a share of the current deal.
+// holders returns the members that have a current key share.
 func holders(c *clustertest.Cluster) []string {
 	s := c.Leader().Store()
 	cl, _ := s.Cluster()
@@ -133,7 +133,7 @@ func TestNonVoter_Slow(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// When only one voter is left, it has no share, and operators have to unseal from then on.
+// When only one voter is left, it has no share, and key holders have to unseal from then on.
 func TestDemoteToOne(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -187,7 +187,8 @@ func TestCheckQuorumWithout(t *testing.T) {
 			Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true,
 		}},
 		"the dead one is demoted": {down.ID, false, nil},
-		// The reshare before a demotion needs three reachable voters to prove their shares.
+		// A demotion first creates new key shares, and three reachable voters must prove that they
+		// have received theirs.
 		"a live one is demoted": {
 			up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3},
 		},
@@ -206,8 +207,8 @@ func TestCheckQuorumWithout(t *testing.T) {
 	}
 }
 
-// While one member is being demoted, quorum may depend on a second member. The second member cannot
-// be removed until the demotion has finished.
+// While one member is being demoted, the remaining quorum may depend on another member. That member
+// cannot be removed until the demotion has finished.
 func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})

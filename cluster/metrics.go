@@ -10,7 +10,8 @@ var certificateExpiry = prometheus.NewDesc("hizo_certificate_expiry_timestamp_se
 	"Expiry in Unix seconds of the certificates that clients verify: node (renewed halfway through its lifetime) or ca.",
 	[]string{"certificate"}, nil)
 
-// collectCertificateExpiry omits the certificates that do not exist yet.
+// collectCertificateExpiry reports the expiry times of the CA certificate and of this node's
+// certificate. It omits a certificate that does not exist yet.
 func (n *Node) collectCertificateExpiry(ch chan<- prometheus.Metric) {
 	cl, _ := n.store.Cluster()
 	self, _ := n.store.Member(n.cfg.ID)

@@ -17,8 +17,8 @@
 //	members      the members whose MACs this node has checked; it needs them while it is sealed
 //	serving-keys the keys for the TLS handshakes of clients
 //
-// The last six are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the old or
-// the new content of each file. No key is stored unencrypted.
+// The last six files are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the
+// old or the new content of each file. No key is stored unencrypted.
 package cluster
 
 import (
@@ -60,11 +60,14 @@ type Node struct {
 
 	servers []*grpc.Server
 	joins   *membership.JoinServer
-	tasks   []LeaderTask  // leader tasks supplied by other packages
-	begun   atomic.Uint64 // the last term in which this node led and had applied all earlier entries
-	closed  atomic.Bool
+	tasks   []LeaderTask // leader tasks supplied by other packages
+	// the last Raft term in which this node was leader and had applied all entries of earlier terms
+	begun  atomic.Uint64
+	closed atomic.Bool
 
-	lastSealTransfer time.Time // last leadership transfer caused by a failed seal; used only by runSealHealthTask
+	// when this node last transferred leadership because its seal device failed; used only by
+	// runSealHealthTask
+	lastSealTransfer time.Time
 }
 
 // Open starts a node. A node without state waits for Init or Join. A node with state starts sealed,
@@ -153,7 +156,8 @@ func (n *Node) Close(ctx context.Context) error {
 	return errors.Join(err, n.replica.Close())
 }
 
-// ID returns the ID of this node. The principal of its own records is "node/ID".
+// ID returns the ID of this node. Audit records of the node's own actions have the principal
+// "node/ID".
 func (n *Node) ID() string { return n.cfg.ID }
 
 // Store returns the replicated state, as far as this node has applied it.
@@ -162,7 +166,8 @@ func (n *Node) Store() *fsm.Store { return n.store }
 // Initialized reports whether this node has the state of a cluster.
 func (n *Node) Initialized() bool { return n.replica.Initialized() }
 
-// IsLeader reports whether this node believes that it leads. Only a committed record proves it.
+// IsLeader reports whether this node believes that it is the leader. The result can be out of date:
+// only committing a record proves leadership.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
 // Keys returns the node's key manager.
@@ -194,7 +199,7 @@ func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func(
 	if err := n.checkLevel(cmd); err != nil {
 		return fsm.Result{}, err
 	}
-	if n.replica.Disk.RejectProposals.Load() && n.IsLeader() { // if this node no longer leads, the proposer returns the leader's address
+	if n.replica.Disk.RejectProposals.Load() && n.IsLeader() {
 		return fsm.Result{}, ErrDiskFull
 	}
 	if _, correct := cmd.Body.(*fsm.ClockCorrect); correct {

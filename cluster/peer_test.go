@@ -30,10 +30,10 @@ func TestForwardedRecords(t *testing.T) {
 			Deal: cl.Deal, Holder: other.ID, Node: member.ID,
 		}, lie),
 		"another's unsealing": member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
-		"operators at another node": member.OwnCommand(&fsm.Unsealed{
-			Node: other.ID, Method: "operators", Changed: cl.Changed,
+		"key holders at another node": member.OwnCommand(&fsm.Unsealed{
+			Node: other.ID, Method: "key-holders", Changed: cl.Changed,
 		}, lie),
-		"a root key sent to itself": member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
+		"a root key sent to itself": member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "root-transfer"}, lie),
 		"a release without a nonce": member.OwnCommand(&fsm.ShareRelease{
 			Deal: cl.Deal, Holder: member.ID, Node: other.ID,
 		}, lie),
@@ -73,13 +73,15 @@ func TestSealStands(t *testing.T) {
 	type follower = *clustertest.Node
 	for _, body := range []func(member, other follower) fsm.Unsealed{
 		func(member, _ follower) fsm.Unsealed {
-			return fsm.Unsealed{Node: member.ID, Method: "operators", Changed: before.Changed}
+			return fsm.Unsealed{Node: member.ID, Method: "key-holders", Changed: before.Changed}
 		},
 		func(_, other follower) fsm.Unsealed {
-			return fsm.Unsealed{Node: other.ID, Method: "handover", Changed: before.Changed}
+			return fsm.Unsealed{Node: other.ID, Method: "root-transfer", Changed: before.Changed}
 		},
 		func(_, other follower) fsm.Unsealed {
-			return fsm.Unsealed{Node: other.ID, Method: "handover", Changed: c.Leader().Store().Index(fsm.ObjCluster)}
+			return fsm.Unsealed{
+				Node: other.ID, Method: "root-transfer", Changed: c.Leader().Store().Index(fsm.ObjCluster),
+			}
 		},
 	} {
 		c.Await("a leader to take it", func() bool { // retry, because the leader may change
@@ -118,7 +120,7 @@ func TestPushedShares(t *testing.T) {
 	}
 }
 
-// When operators unseal one node, all approved members get the root key. A wrong root key unseals
+// When key holders unseal one node, all approved members get the root key. A wrong root key unseals
 // no node.
 func TestRootKeyDistribution(t *testing.T) {
 	t.Parallel()
@@ -136,7 +138,7 @@ func TestRootKeyDistribution(t *testing.T) {
 	unseal := func() {
 		t.Helper()
 		c.Restart(first)
-		// either node may be the leader; any node accepts operator shares
+		// either node may be the leader; any node accepts key holder shares
 		applied := c.Leader().Store().Position().Index
 		c.Await("the first node to replay its log", func() bool { return first.Store().Position().Index >= applied })
 		for _, s := range c.Shares[:2] {
@@ -266,13 +268,13 @@ func TestForwardRecord(t *testing.T) {
 // Untrusted members cannot forward records about clients.
 func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	t.Parallel()
-	// two voters have no node shares, so a restarted node stays sealed
+	// A cluster of two voters has no node shares for auto-unseal, so a restarted node stays sealed.
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()
 	leader, member := c.Nodes[0], c.Nodes[1]
 	c.Join(member)
 	failure := fsm.Command{Principal: "anonymous", Audits: []fsm.Audit{{
-		Action: "cluster.unseal", Resource: "cluster", Decision: fsm.Failed, Detail: "share refused", Private: rnd(t)}}}
+		Action: "cluster.unseal", Resource: "cluster", Decision: fsm.Failed, Detail: "share rejected", Private: rnd(t)}}}
 	if _, err := member.ForwardRecord(t.Context(), failure); !errors.Is(err, cluster.ErrNotAllowed) {
 		t.Errorf("a member that is not approved: %v", err)
 	}
@@ -293,7 +295,7 @@ func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 		t.Errorf("a sealed node speaks for alice: %v", err)
 	}
 	if result, err := member.ForwardRecord(t.Context(), failure); err != nil || result.Code != fsm.CodeOK {
-		t.Errorf("a refused share of a sealed node: %+v, %v", result, err)
+		t.Errorf("a rejected share of a sealed node: %+v, %v", result, err)
 	}
 	quarantine(t, c, member.ID, true)
 	failure.Audits[0].Private = rnd(t)

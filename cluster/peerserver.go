@@ -36,7 +36,7 @@ func (n *Node) startPeerServers() {
 	}
 	peers := grpc.NewServer(options(64, replica.MaxPeerMessage)...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
-	// bounds the memory that a non-member can use
+	// These limits bound the memory that a non-member can make this node use.
 	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage),
 		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
 	n.joins = membership.NewJoinServer(n.membership, n.ForwardRecord)
@@ -89,9 +89,9 @@ func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	return m, nil
 }
 
-// authorizeMember returns the calling member and applies its rate limit, for the RPCs that even
-// untrusted members may call: announcing addresses, and requesting a share, which ReleaseShare then
-// denies.
+// authorizeMember returns the calling member and applies its rate limit. It does not require the
+// member to be trusted (approved and not quarantined). Only the Announce and Share RPCs use it. For
+// Share, ReleaseShare checks trust later.
 func (s *peerServer) authorizeMember(ctx context.Context) (fsm.Member, error) {
 	m, err := s.authenticate(ctx)
 	if err == nil {
@@ -109,8 +109,8 @@ func (s *peerServer) authorizeTrusted(ctx context.Context) (fsm.Member, error) {
 	return m, err
 }
 
-// Per-member rate limits (per second, and burst) for records in the log and for RPCs that use the
-// HSM.
+// Per-member rate limits, as a rate per second and a burst size. One limit is for adding records to
+// the Raft log, and the other is for RPCs that use the HSM.
 const (
 	recordRate, recordBurst = 2, 20
 	hsmRate, hsmBurst       = 20, 100
@@ -130,8 +130,8 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	}
 	limiter := l.buckets[id]
 	if limiter == nil {
-		// A full bucket is equivalent to no bucket. Deleting full buckets frees the entries of
-		// removed members.
+		// A full token bucket behaves like a new one, so it can be deleted. This frees the buckets
+		// of removed members.
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.buckets[id] = limiter
@@ -158,8 +158,8 @@ func (s *peerServer) authorizeHSMCall(ctx context.Context) (fsm.Member, error) {
 }
 
 func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*peerpb.StatusReply, error) {
-	// Check the Directory and not the state: a node that has just joined has no state yet when the
-	// leader calls it.
+	// Look up the caller in the peer directory, not in the replicated state. A node that has just
+	// joined has no state yet when the leader calls it.
 	p, _ := s.n.cfg.Transport.PeerOf(ctx)
 	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
@@ -226,7 +226,8 @@ func (s *peerServer) Forward(ctx context.Context, req *peerpb.ForwardRequest) (*
 	}, err
 }
 
-// decodeForwarded decodes a forwarded record and charges it to the member's rate limits.
+// decodeForwarded decodes a record that a member has forwarded, and counts it against that member's
+// rate limits.
 func (s *peerServer) decodeForwarded(id string, encoded []byte) (fsm.Command, error) {
 	if len(encoded) > maxForwarded {
 		return fsm.Command{}, ErrTooLarge
@@ -245,7 +246,7 @@ func (s *peerServer) Share(ctx context.Context, req *peerpb.ShareRequest) (*peer
 	}
 	sealed, err := s.n.keys.ReleaseShare(ctx, m, req.Deal, req.PublicKey)
 	if err != nil {
-		s.n.log.Warn("refused a share", "to", m.ID, "deal", req.Deal, "error", err)
+		s.n.log.Warn("rejected a share", "to", m.ID, "deal", req.Deal, "error", err)
 	}
 	return &peerpb.ShareReply{Sealed: sealed}, err
 }

@@ -18,24 +18,30 @@ import (
 type preference struct {
 	pinnedTerm atomic.Uint64 // term in which an operator chose this node as leader
 	yielded    atomic.Bool   // set when an operator moves leadership away from this node for maintenance
-	// end of the cooldown after a short term, during which this node is not preferred
+	// If this node lost leadership soon after gaining it, it is not a preferred leader until
+	// cooldownUntil.
 	cooldownUntil atomic.Pointer[time.Time]
 }
 
 const (
-	preferredChecks      = 12 // health checks of a preferred leader per Config.ReturnAfter
+	// how many times a preferred leader's health is checked during Config.ReturnAfter
+	preferredChecks      = 12
 	preferredCallTimeout = 3 * time.Second
-	cooldownFactor       = 10 // cooldown after a failed or short-lived transfer, as a multiple of Config.ReturnAfter
+	// cooldown after a failed leadership transfer or a short term, as a multiple of
+	// Config.ReturnAfter
+	cooldownFactor = 10
 )
 
-// isPreferred reports whether this node is a preferred leader and no override applies.
+// isPreferred reports whether this node is currently a preferred leader. It must be configured as
+// one, not be in a cooldown, and not have given up leadership at an operator's request.
 func (n *Node) isPreferred() bool {
 	rests := n.preference.cooldownUntil.Load()
 	return n.cfg.PreferredLeader && !n.preference.yielded.Load() && (rests == nil || time.Now().After(*rests))
 }
 
-// couldLead runs the checks whose failure would make this node give up leadership. The clock
-// comparison also proves that it can reach a majority.
+// couldLead reports whether this node is healthy enough to be the leader. A leader steps down if
+// one of the same checks fails. Comparing clocks with the other voters also proves that this node
+// can reach a majority.
 func (n *Node) couldLead(ctx context.Context) bool {
 	if n.keys.Sealed() || n.replica.Disk.Status().Low {
 		return false
@@ -47,8 +53,9 @@ func (n *Node) couldLead(ctx context.Context) bool {
 	return err == nil && c.Confirmed()
 }
 
-// coolDownAfterShortTerm is called when a term ends. It prevents leadership from flapping if this
-// node has a fault that appears only while it leads.
+// coolDownAfterShortTerm is called when this node stops leading. If the term was short, the node
+// stops being a preferred leader for a while. That prevents leadership from flapping if the node
+// has a fault that appears only while it leads.
 func (n *Node) coolDownAfterShortTerm(began time.Time) {
 	if rest := cooldownFactor * n.cfg.ReturnAfter; time.Since(began) < rest {
 		n.preference.cooldownUntil.Store(new(time.Now().Add(rest)))
@@ -60,7 +67,7 @@ func (n *Node) coolDownAfterShortTerm(began time.Time) {
 func (n *Node) KeepLeadership() { n.preference.pinnedTerm.Store(n.replica.Raft.CurrentTerm()) }
 
 // overridePreference keeps the preferred-leader logic from undoing an operator's leadership
-// transfer. The argument is the successor that the operator named, or empty.
+// transfer. The `to` argument is the ID of the new leader that the operator chose, or empty.
 func (n *Node) overridePreference(to string) {
 	if to == "" {
 		n.preference.yielded.Store(true)
@@ -96,7 +103,8 @@ func (n *Node) runPreferredLeaderTask(ctx context.Context, t *Term) {
 				continue
 			}
 			n.membership.Leadership.TryTransfer(ctx, "a preferred leader is healthy", id)
-			// cooldown after a failed transfer; a successful transfer cancels ctx
+			// If the leadership transfer failed, wait before trying again. If it succeeded, ctx is
+			// canceled and Pause returns early.
 			replica.Pause(ctx, cooldownFactor*n.cfg.ReturnAfter)
 			clear(passed)
 			break
@@ -104,7 +112,7 @@ func (n *Node) runPreferredLeaderTask(ctx context.Context, t *Term) {
 	}
 }
 
-// wantsLeadership asks a voter whether it is preferred and could lead.
+// wantsLeadership asks a voter whether it is a preferred leader and is healthy enough to lead.
 func (n *Node) wantsLeadership(ctx context.Context, id string) bool {
 	if m, ok := n.store.Member(id); !ok || !replica.IsTrusted(m) || m.NonVoter || !n.membership.Health.Reachable(id) {
 		return false

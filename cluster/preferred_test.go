@@ -71,8 +71,8 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	noElection(c, "the last term of the preferred node was short")
 }
 
-// Leadership does not return to a preferred leader that is sealed. A cluster of two voters has no
-// node shares, so the restarted node stays sealed.
+// Leadership does not return to a preferred leader that is sealed. The test uses two voters,
+// because such a cluster has no node shares for auto-unseal, so a restarted node stays sealed.
 func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{

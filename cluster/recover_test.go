@@ -73,8 +73,8 @@ func note(c *clustertest.Cluster, i int) {
 }
 
 // Three of five nodes are lost. The survivor with the newest log continues alone, and audits the
-// recovery. Operators unseal it. The other survivor follows it, and gets the new root key through a
-// reshare. All records that either survivor had are preserved. A lost node that comes back is no
+// recovery. Key holders unseal it. The other survivor follows it, and gets the new root key through
+// a reshare. All records that either survivor had are preserved. A lost node that comes back is no
 // longer a member.
 func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Parallel()
@@ -110,7 +110,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		return text
 	}
 	good := recovery.Request{
-		Reports: []string{reportOf(behind)}, GiveUp: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2",
+		Reports: []string{reportOf(behind)}, Abandon: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2",
 		Now: time.Now(),
 	}
 	ofLost := offline(t, lost[0])
@@ -122,16 +122,16 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		"another log is newer": {
 			behind, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrNotNewest,
 		},
-		"a member is not named": {ahead, func(r *recovery.Request) { r.GiveUp = r.GiveUp[1:] }, recovery.ErrPlan},
+		"a member is not named": {ahead, func(r *recovery.Request) { r.Abandon = r.Abandon[1:] }, recovery.ErrPlan},
 		"a majority is left": {ahead, func(r *recovery.Request) {
-			r.Reports, r.GiveUp = append(r.Reports, reportOf(ofLost)), r.GiveUp[1:]
+			r.Reports, r.Abandon = append(r.Reports, reportOf(ofLost)), r.Abandon[1:]
 		}, recovery.ErrQuorumIntact},
-		"nobody is given up": {ahead, func(r *recovery.Request) { r.GiveUp = nil }, recovery.ErrPlan},
-		"a non-member is given up": {
-			ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan,
+		"nobody is abandoned": {ahead, func(r *recovery.Request) { r.Abandon = nil }, recovery.ErrPlan},
+		"a non-member is abandoned": {
+			ahead, func(r *recovery.Request) { r.Abandon = append(r.Abandon, "n9") }, recovery.ErrPlan,
 		},
-		"a survivor is given up": {
-			ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n2") }, recovery.ErrPlan,
+		"a survivor is abandoned": {
+			ahead, func(r *recovery.Request) { r.Abandon = append(r.Abandon, "n2") }, recovery.ErrPlan,
 		},
 		"nobody says who": {ahead, func(r *recovery.Request) { r.By = "" }, recovery.ErrPlan},
 		"a report of this node": {
@@ -154,7 +154,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		},
 	} {
 		req := good
-		req.Reports, req.GiveUp = slices.Clone(good.Reports), slices.Clone(good.GiveUp)
+		req.Reports, req.Abandon = slices.Clone(good.Reports), slices.Clone(good.Abandon)
 		step.change(&req)
 		if _, err := step.on.Plan(req); !errors.Is(err, step.want) {
 			t.Errorf("%s: %v, want %v", what, err, step.want)
@@ -191,8 +191,9 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	for _, o := range []stopped{ahead, behind, ofLost} {
 		o.close()
 	}
-	// An operator who believes that the recovery failed retries on the other survivor, which would
-	// create two leaders.
+	// An operator might believe that the recovery failed, and retry it on the other survivor. That
+	// would create two leaders, so the recovered node must refuse to take part in a second
+	// recovery.
 	ahead = offline(t, newest)
 	if _, err := ahead.Report(time.Now()); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("a node that goes on alone reports to another one: %v", err)
@@ -204,8 +205,10 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 
 	c.Nodes = []*clustertest.Node{newest, other}
 	c.Restart(newest)
-	c.Await("the given up to be removed", func() bool {
-		_, ok := newest.Store().Recovery() // the member count alone is ambiguous: it also passes 2 during log replay
+	c.Await("the abandoned nodes to be removed", func() bool {
+		// check for the recovery too, because the member count is also briefly 2 while the node
+		// replays its log
+		_, ok := newest.Store().Recovery()
 		return ok && newest.IsLeader() && len(newest.Store().Members()) == 2
 	})
 	if r, ok := newest.Store().Recovery(); !ok || r.Recovered.By != "alice" || r.Recovered.LastIndex != end.LastIndex ||
@@ -214,7 +217,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	}
 	if !audited(t, newest, func(r fsm.AuditRecord) bool {
 		return r.Action == "recover" && r.Principal == "node/n1" &&
-			strings.HasPrefix(r.Detail, fmt.Sprintf("gave_up=n3,n4,n5 survivors=n2 last_index=%d", end.LastIndex)) &&
+			strings.HasPrefix(r.Detail, fmt.Sprintf("abandoned=n3,n4,n5 survivors=n2 last_index=%d", end.LastIndex)) &&
 			strings.HasSuffix(r.Detail, `by="alice" reason="fire in hall 2"`)
 	}) {
 		t.Error("the recovery is not on record")
@@ -262,7 +265,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 			_, err = stale.Keys().SubmitShare(ctx, text(t, share))
 		}
 		if s := stale.Status(); err == nil || !s.Sealed || s.IsLeader || s.Applied > position {
-			t.Errorf("the node that was given up: sealed %t, leads %t, applied %d (%d before), %v", s.Sealed,
+			t.Errorf("the node that was abandoned: sealed %t, leads %t, applied %d (%d before), %v", s.Sealed,
 				s.IsLeader, s.Applied, position, err)
 		}
 	}
@@ -270,10 +273,10 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 }
 
 // recovered runs a recovery on the surviving node, and starts the node.
-func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, giveUp []string) {
+func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, abandon []string) {
 	t.Helper()
 	o := offline(t, keep)
-	p, err := o.Plan(recovery.Request{GiveUp: giveUp, By: "alice", Reason: "fire"})
+	p, err := o.Plan(recovery.Request{Abandon: abandon, By: "alice", Reason: "fire"})
 	if err == nil {
 		err = o.Apply(t.Context(), p, time.Now())
 	}
@@ -345,7 +348,7 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	}
 	o := offline(t, n)
 	if _, err := o.Plan(recovery.Request{
-		Reports: reports, GiveUp: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now(),
+		Reports: reports, Abandon: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now(),
 	}); !errors.Is(err, recovery.ErrQuorumIntact) {
 		t.Errorf("two of three voters are left: %v", err)
 	}

@@ -15,27 +15,27 @@ func TestCheckRestoreTime(t *testing.T) {
 	const day = 24 * time.Hour
 	backup := time.Date(2026, 11, 24, 3, 0, 0, 0, time.UTC)
 	for name, test := range map[string]struct {
-		clock   time.Duration // this machine's clock, relative to the backup's time
-		outside time.Duration // time of the external checkpoint, relative to the backup's; 0 for no checkpoint
-		said    time.Duration // time confirmed by the operator, relative to the backup's; 0 for none
-		refused bool
-		begins  time.Duration
+		clock    time.Duration // this machine's clock, relative to the backup's time
+		outside  time.Duration // time of the external checkpoint, relative to the backup's; 0 for no checkpoint
+		said     time.Duration // time confirmed by the operator, relative to the backup's; 0 for none
+		rejected bool
+		begins   time.Duration
 	}{
 		"an hour old":                          {clock: time.Hour, begins: time.Hour},
 		"two days old":                         {clock: 2 * day, begins: 2 * day},
 		"a second of the future":               {clock: -time.Second},
-		"an hour of the future":                {clock: -time.Hour, refused: true},
-		"days of the future":                   {clock: -5 * day, refused: true},
+		"an hour of the future":                {clock: -time.Hour, rejected: true},
+		"days of the future":                   {clock: -5 * day, rejected: true},
 		"days of the future, and it is so":     {clock: -5 * day, said: -5*day - time.Minute},
-		"three days old":                       {clock: 3 * day, refused: true},
+		"three days old":                       {clock: 3 * day, rejected: true},
 		"three days old, and it is so":         {clock: 3 * day, said: 3*day + time.Minute, begins: 3 * day},
-		"three days old, by this clock only":   {clock: 3 * day, said: day, refused: true},
-		"fine, but somebody says otherwise":    {clock: time.Hour, said: 2 * time.Hour, refused: true},
+		"three days old, by this clock only":   {clock: 3 * day, said: day, rejected: true},
+		"fine, but somebody says otherwise":    {clock: time.Hour, said: 2 * time.Hour, rejected: true},
 		"old, with a checkpoint of yesterday":  {clock: 30 * day, outside: 29 * day, begins: 30 * day},
-		"old, with a checkpoint as old":        {clock: 30 * day, outside: time.Hour, refused: true},
-		"before the checkpoint":                {clock: day, outside: 2 * day, refused: true},
-		"a checkpoint from before the backup":  {clock: 3 * day, outside: -40 * day, refused: true},
-		"years ahead, and nobody knows better": {clock: 4000 * day, refused: true},
+		"old, with a checkpoint as old":        {clock: 30 * day, outside: time.Hour, rejected: true},
+		"before the checkpoint":                {clock: day, outside: 2 * day, rejected: true},
+		"a checkpoint from before the backup":  {clock: 3 * day, outside: -40 * day, rejected: true},
+		"years ahead, and nobody knows better": {clock: 4000 * day, rejected: true},
 	} {
 		clock := backup.Add(test.clock)
 		var head *recovery.Head
@@ -47,7 +47,7 @@ func TestCheckRestoreTime(t *testing.T) {
 			said = backup.Add(test.said)
 		}
 		got, err := recovery.CheckRestoreTime(clock, backup.UnixMilli(), head, said)
-		if errors.Is(err, recovery.ErrRestoreTime) != test.refused || err != nil && !test.refused {
+		if errors.Is(err, recovery.ErrRestoreTime) != test.rejected || err != nil && !test.rejected {
 			t.Errorf("%s: %v", name, err)
 		}
 		if err == nil && !got.Begins.Equal(backup.Add(test.begins)) {

@@ -56,7 +56,7 @@ func simWritten(e history.Event, r fsm.Result, err error) history.Event {
 // simReveal builds the record for reading a secret. The record depends on the given login, unless
 // the login is "". Like package api/gate, simReveal denies the read immediately if the login is not
 // in the node's state.
-func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, refused bool) {
+func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, rejected bool) {
 	cmd = (&fsmtest.Builder{}).Read(simPrincipal, fsm.Ref{Vault: "v", Path: path})
 	if login == "" {
 		return cmd, false
@@ -70,8 +70,8 @@ func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, refused b
 	return cmd, false
 }
 
-func simReleased(e history.Event, r fsm.Result, refused bool, err error) history.Event {
-	if err == nil && refused {
+func simReleased(e history.Event, r fsm.Result, rejected bool, err error) history.Event {
+	if err == nil && rejected {
 		err = errors.New("UNAUTHENTICATED")
 	}
 	if e = simOutcome(e, err); err != nil {
@@ -131,18 +131,18 @@ func simOutcome(e history.Event, err error) history.Event {
 
 // simVerify checks the clients' results against each other, and against a store that has applied
 // all entries.
-func simVerify(store *fsm.Store, events []history.Event) (linear, refused int, violations []string) {
+func simVerify(store *fsm.Store, events []history.Event) (linear, rejected int, violations []string) {
 	violations = check.Requests(events)
 	linear, more := check.Linearizable(events, time.Minute)
 	violations = append(violations, more...)
-	refused, more = check.Revocation(events)
+	rejected, more = check.Revocation(events)
 	violations = append(violations, more...)
 	for _, e := range events {
 		if e.Outcome == history.OK && e.Audit != 0 {
 			violations = append(violations, simRecorded(store, e)...)
 		}
 	}
-	return linear, refused, append(violations, simInOrder(store)...)
+	return linear, rejected, append(violations, simInOrder(store)...)
 }
 
 // simRecorded returns a violation unless the audit log contains the record of a secret read.

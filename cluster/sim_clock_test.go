@@ -59,7 +59,8 @@ func TestSimClocksJump(t *testing.T) {
 	})
 }
 
-// A leader must not obtain signed clock readings for a future state, which it could create later.
+// A node signs a clock reading only for its own current state. Otherwise a leader could collect
+// signed readings for a future state, and use them once it has created that state.
 func TestSimClocksSignOwnStateOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockSim(t, 3)
@@ -79,7 +80,8 @@ func newClockSim(t *testing.T, size int) *simCluster {
 	w := newSimCluster(t, 1, size)
 	w.taskOpens = true
 	w.task = func(ctx context.Context, n *simNode, term uint64) {
-		// The Term needs no Leader: only ticks use it, and this cluster is never idle.
+		// NewTerm gets a nil Leader. Only the ticks of an idle cluster use it, and this cluster is
+		// never idle.
 		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) {
 			n.transferTo(raft.ServerID(to))
 		})

@@ -82,8 +82,8 @@ func (l *simLog) StoreLogs(entries []*raft.Log) error {
 	return l.InmemStore.StoreLogs(entries)
 }
 
-// crashableLog exits a goroutine that was waiting for an entry at a simulated power failure.
-// Otherwise Raft would panic and take down the other nodes in the process.
+// crashableLog stops the calling goroutine when GetLog fails because of a simulated power failure.
+// If GetLog returned the error, Raft would panic and take down the other nodes in the process.
 type crashableLog struct{ raft.LogStore }
 
 func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
@@ -239,7 +239,9 @@ func (s diskScenario) oneVoter() {
 	if _, future := s.propose(); future.Error() != nil {
 		s.t.Error(future.Error())
 	}
-	_ = s.leader.raft.Shutdown().Error() // crash would wait forever for the only voter to step down
+	// shut Raft down directly, because the crash method would wait forever for the only voter to
+	// step down
+	_ = s.leader.raft.Shutdown().Error()
 }
 
 // The new leader sends the deposed leader the same entry that the deposed leader is still writing

@@ -35,10 +35,10 @@ var (
 
 func TestSim(t *testing.T) {
 	var mu sync.Mutex
-	var calls, linear, refused int
+	var calls, linear, rejected int
 	t.Cleanup(func() {
-		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds,
-			*simSeed, calls, linear, refused)
+		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d rejected after their revocation", *simSeeds,
+			*simSeed, calls, linear, rejected)
 	})
 	for i := range *simSeeds {
 		seed := *simSeed + uint64(i)
@@ -49,7 +49,7 @@ func TestSim(t *testing.T) {
 				w.run()
 				mu.Lock()
 				defer mu.Unlock()
-				calls, linear, refused = calls+w.calls, linear+w.linear, refused+w.refused
+				calls, linear, rejected = calls+w.calls, linear+w.linear, rejected+w.rejected
 			})
 		})
 	}
@@ -73,7 +73,7 @@ type simCluster struct {
 
 	installed map[string]int // counts of snapshot installations; guarded by hmu
 
-	calls, linear, refused int
+	calls, linear, rejected int
 
 	task func(ctx context.Context, n *simNode, term uint64) // leader task; may be nil
 	// reports whether the first node accepts connections from the second; nil accepts all
@@ -82,8 +82,8 @@ type simCluster struct {
 	taskOpens bool // whether the leader task opens the proposer itself
 }
 
-// simNode is a simulated node. A crash preserves the log's finished appends, the state's synced
-// data, and part of its unsynced data.
+// simNode is a simulated node. A crash preserves the completed appends to its log, the synced data
+// of its state, and part of the unsynced data.
 type simNode struct {
 	number int
 	id     raft.ServerID
@@ -491,12 +491,12 @@ func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas 
 
 // reveal reads a secret, using the given login unless it is empty.
 func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login string) history.Event {
-	refused := false
+	rejected := false
 	r, err := w.call(ctx, func(store *fsm.Store) (cmd fsm.Command) {
-		cmd, refused = simReveal(store, path, login)
+		cmd, rejected = simReveal(store, path, login)
 		return cmd
 	})
-	return simReleased(e, r, refused, err)
+	return simReleased(e, r, rejected, err)
 }
 
 // runSessionClient logs in, lets two clients use the token, and revokes it while they keep trying
@@ -569,7 +569,7 @@ func (w *simCluster) verify() {
 	fsmtest.Check(w.t, stores...)
 	w.calls = len(w.events)
 	var violations []string
-	w.linear, w.refused, violations = simVerify(w.nodes[0].store, w.events)
+	w.linear, w.rejected, violations = simVerify(w.nodes[0].store, w.events)
 	for _, v := range violations {
 		w.t.Error(v)
 	}

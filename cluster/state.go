@@ -7,13 +7,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// minFollowInterval is the minimum time between two reactions to state changes. Under load,
-// thousands of entries are applied per second.
+// minFollowInterval is the minimum time between two runs of an onStateChange callback. Without it,
+// a busy node would run the callback for thousands of log entries per second.
 const minFollowInterval = 10 * time.Millisecond
 
-// followState reacts to state changes: it updates the Directory, and handles the cluster's seal
-// flag and root key rotations. It never waits for the HSM, because removed members must be
-// disconnected and keys dropped even while the HSM hangs.
+// followState watches the replicated state. It keeps the peer directory up to date, and reacts when
+// the cluster is sealed or the root key is rotated. It never waits for the HSM, because removed
+// members must be disconnected and keys wiped even while the HSM hangs.
 func (n *Node) followState() {
 	var members, cluster uint64
 	var voters []string
@@ -31,8 +31,8 @@ func (n *Node) followState() {
 	})
 }
 
-// followFiles reacts to the state changes that need the HSM: it destroys the shares of obsolete
-// deals, and saves the list of verified members.
+// followFiles watches the replicated state for the changes whose handling needs the HSM. It
+// destroys this node's obsolete Shamir shares, and saves the list of verified members.
 func (n *Node) followFiles() {
 	var members, cluster uint64
 	n.onStateChange(func() {
@@ -47,7 +47,8 @@ func (n *Node) followFiles() {
 	})
 }
 
-// onStateChange calls step now and after each notable change of the state, until the node closes.
+// onStateChange calls step once at the start, and again whenever fsm.Store.Notable signals a
+// change, until the node closes.
 func (n *Node) onStateChange(step func()) {
 	tick := time.NewTicker(minFollowInterval)
 	defer tick.Stop()
@@ -73,5 +74,6 @@ func membersIndex(store *fsm.Store) (newest uint64) {
 	for _, m := range list {
 		newest = max(newest, m.Changed)
 	}
-	return newest<<16 | uint64(len(list)) // a removal changes only the count
+	// include the count, because removing a member does not raise any member's Changed index
+	return newest<<16 | uint64(len(list))
 }

@@ -25,8 +25,8 @@ type Status struct {
 	Term      uint64
 	LastIndex uint64
 	Applied   uint64
-	Deal      uint64 // number of the current set of Shamir shares for auto-unseal; 0 if there is none
-	Threshold int    // number of node shares needed to auto-unseal
+	Deal      uint64 // identifies the current set of Shamir shares for auto-unseal; 0 if there is none
+	Threshold int    // number of nodes whose Shamir shares are needed to auto-unseal
 	ClockSkew time.Duration
 	Disk      DiskStatus
 	Members   []MemberStatus
@@ -37,11 +37,11 @@ type MemberStatus struct {
 	fsm.Member
 	Voter             bool
 	HasShare          bool // whether the member has proven that it holds a current share of the root key
-	MissingFromGossip bool // gossip is running and does not show the member as alive
+	MissingFromGossip bool // this node runs the gossip protocol, and it does not show the member as alive
 
 	// The following fields are set only on the leader.
 	UnreachableFor time.Duration // 0 if the member is reachable or has not been polled yet
-	AppliedIndex   uint64        // member's applied index at the last successful poll
+	AppliedIndex   uint64        // Raft index that the member had applied when the leader last polled it
 	Behind         time.Duration // replication lag (see Lag); 0 if the member is caught up
 }
 

@@ -71,7 +71,7 @@ func TestTransferUnderLoad(t *testing.T) {
 			t.Errorf("%d records of unknown fate: they were in flight when leadership moved", n)
 		}
 		if n := hintless.Load() - before[2]; n != 0 {
-			t.Errorf("%d records refused without saying who leads", n)
+			t.Errorf("%d records rejected without saying who leads", n)
 		}
 	}
 	stop.Store(true)

@@ -7,10 +7,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Apply implements raft.FSM. It applies one committed entry and returns a []Result with one element
-// per record, or a nil slice if the entry was already applied before a restart. For malformed data
-// it returns ErrMalformed and only advances the position. An entry with a format or command unknown
-// to this build halts the node.
+// Apply implements raft.FSM. It applies one committed Raft entry, and returns a []Result with one
+// element for each command in the entry. The slice is nil if the entry was already applied before a
+// restart. For malformed data, Apply returns ErrMalformed and changes nothing except the last
+// applied Raft position. If this build does not know the entry's format or one of its commands,
+// Apply halts the node.
 func (s *Store) Apply(log *raft.Log) any {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -51,21 +52,25 @@ func (s *Store) haltOnUnknownFormat(log *raft.Log, err error) {
 	}
 }
 
-// record is one decoded record of an entry.
+// record is one decoded command of a Raft entry.
 type record struct {
 	cmd  Command
 	kind *Kind // nil if the command's kind could not be decoded; such a record is not audited
 	err  error // error from decoding the command
 }
 
-// outcome is the result of one record, with the information that its audit records need.
+// outcome is the result of one command, with the information needed to write the command's audit
+// records.
 type outcome struct {
 	Result
-	versions []uint32 // the secret version for each audit record
-	detail   string   // detail of an audit record that Apply generates (Kind.Action)
-	withheld []bool   // per audit record: true if rejected only because another reference failed
-	replaced bool     // a retry was applied again, and this result replaces the stored one
-	note     string   // text that Apply appends to the audit record's detail
+	versions []uint32 // the secret version to report in each of the command's audit records
+	detail   string   // Detail text for an audit record that Apply generates itself (see Kind.Action)
+	// withheld has one element for each audit record. An element is true if that secret was
+	// readable, but was not returned because reading another secret in the same command failed.
+	withheld []bool
+	// the command is a retry that ran again, so this result replaces that of the first attempt
+	replaced bool
+	note     string // text that Apply appends to the audit record's detail
 }
 
 func reject(code Code) outcome { return outcome{Result: Result{Code: code}} }
@@ -79,13 +84,15 @@ func superseded(object string) outcome {
 	return outcome{Result: Result{Code: CodeSuperseded, Changed: object}}
 }
 
-// apply processes one record. Its changes become visible to later records only if it is accepted.
+// apply applies the current command. Its changes become visible to later commands in the entry only
+// if it succeeds.
 func (t *tx) apply() Result {
 	if t.err != nil && (t.kind == nil || len(t.cmd.Audits) > MaxRefs) {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
-	// Any command other than a read may invalidate the read set that was already checked.
+	// t.checked caches the list of objects that checkReads last found unchanged. Any command other
+	// than a read may have changed those objects, so clear the cache.
 	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first {
 		t.checked = nil
 	}
@@ -106,7 +113,8 @@ func (t *tx) apply() Result {
 	out.Time = t.time
 	switch out.Code {
 	case CodeSuperseded, CodeFenced, CodeClock:
-		// Nothing changed, and the proposer will retry. The retry writes the audit records.
+		// Write no audit records. Nothing has changed, and the command will be retried and audited
+		// then.
 	default:
 		out.Audit = t.audit.Size()
 		t.writeAuditRecords(&out)
@@ -114,7 +122,7 @@ func (t *tx) apply() Result {
 	return out.Result
 }
 
-// decide runs the checks common to all commands, and then the command's own rules.
+// decide runs the checks common to all commands, and then applies the command's body.
 func (t *tx) decide() outcome {
 	cmd := &t.cmd
 	if cmd.Term != 0 && cmd.Term != t.term {
@@ -155,7 +163,8 @@ func (t *tx) decide() outcome {
 	return cmd.Body.apply(t)
 }
 
-// wellFormed checks everything that does not depend on the state.
+// wellFormed reports whether the current command passes all checks that do not depend on the stored
+// state.
 func (t *tx) wellFormed() bool {
 	cmd := &t.cmd
 	if cmd.Principal == "" || !isPath(cmd.Principal) || len(cmd.Reads) > MaxRefs {
@@ -167,7 +176,8 @@ func (t *tx) wellFormed() bool {
 		}
 	}
 	if t.kind.Unaudited {
-		return len(cmd.Audits) == 0 // an unaudited command must not carry a forged audit record
+		// this kind of command is never audited, so any audit record in it is forged
+		return len(cmd.Audits) == 0
 	}
 	if len(cmd.Audits) == 0 {
 		return false
@@ -195,8 +205,10 @@ func (t *tx) wellFormed() bool {
 	return true
 }
 
-// checkReads validates the read set: each object must still have the index that the proposer saw,
-// including changes by earlier records of this entry. Otherwise the proposer must decide again.
+// checkReads implements optimistic concurrency control. The `reads` argument lists the objects that
+// the proposing node read when it built the command. Each object must be unchanged since then,
+// including by earlier commands in this Raft entry. Otherwise the node must build the command
+// again.
 func (t *tx) checkReads(reads []Read) outcome {
 	checked := reads
 	for i := range reads {
@@ -212,7 +224,9 @@ func (t *tx) checkReads(reads []Read) outcome {
 			if !t.allowedAfterExpiry(token) {
 				return reject(CodeExpired)
 			}
-			checked = nil // the next record must check the expired token again
+			// This command may use the expired token, but the next command might not, so don't
+			// cache the result of this check.
+			checked = nil
 		}
 		if o != nil && !alive(t, o) {
 			index = 0

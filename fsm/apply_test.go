@@ -28,8 +28,9 @@ func TestGenesisHappensOnce(t *testing.T) {
 	}
 }
 
-// If any object in its read set has changed, a command does nothing, and the result names that
-// object. The change may come from an earlier entry or from an earlier record of the same entry.
+// A command's read set lists the objects that it depends on. If any of them has changed, the
+// command does nothing, and the result names that object. The change may come from an earlier
+// entry, or from an earlier record of the same entry.
 func TestSupersededByEveryObject(t *testing.T) {
 	token := fsmtest.HashOf("bob's")
 	for _, c := range []struct {
@@ -465,13 +466,13 @@ func TestBadRecordStandsAlone(t *testing.T) {
 	deep.Reads = make([]fsm.Read, fsm.MaxRefs+1)
 	strange := w.Put("ml", "db", 2)
 	strange.Reads = []fsm.Read{{Object: "data/ml/db\x00\x00\x00\x00\x01"}}
-	nobody := w.Put("ml", "db", 2)
-	nobody.Principal = ""
+	anonymous := w.Put("ml", "db", 2)
+	anonymous.Principal = ""
 	bad := [][]byte{
 		nil, {fsm.CommandFormat}, {fsm.CommandFormat, 0xc1}, make([]byte, fsm.MaxRecord+1), withBody(nil),
 		withBody([]byte{fsm.BodyFormat}),
 		withBody([]byte{fsm.BodyFormat, 0x93}), fsm.EncodeCommand(many), fsm.EncodeCommand(deep),
-		fsm.EncodeCommand(strange), fsm.EncodeCommand(nobody),
+		fsm.EncodeCommand(strange), fsm.EncodeCommand(anonymous),
 	}
 	e := fsm.Entry{Time: w.Now()}
 	for i, b := range bad {
@@ -527,7 +528,7 @@ func TestUnknownFormatHalts(t *testing.T) {
 	}
 }
 
-// A malformed entry only advances the position, on every node.
+// A malformed entry changes nothing except the applied position, on every node.
 func TestMalformedEntryIsSkipped(t *testing.T) {
 	w := newFixture(t)
 	before, err := fsmtest.Hash(w.s)

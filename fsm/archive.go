@@ -5,21 +5,23 @@ import (
 	"iter"
 )
 
-// ArchiveObject locates the object in which a sink has stored the audit records [From, To). It is
-// also the command that records this. It needs no MAC, because the object is always read back
-// before it is trusted. The command is not audited, because its record would in turn need
-// archiving.
+// ArchiveObject describes the file or S3 object in which an audit sink has stored the audit records
+// [From, To). It is also the command that adds this description to the state. Unlike most commands,
+// it is not audited, because its audit record would in turn need archiving. It also needs no MAC,
+// because the archived data is always read back before it is trusted.
 type ArchiveObject struct {
 	Sink     [8]byte // ID of the sink
 	From, To uint64
 	Name     string
 	Version  string // S3 version ID, if any
-	Time     int64  // time of the object's last record; set by Apply
+	Time     int64  // timestamp of the last audit record in the object; set by Apply
 }
 
-// AuditPrune deletes the audit records below To, after the leader has read their archive object
-// back. The result is CodeDenied unless the sink is an archive, From is at most AuditFirst, and the
-// object's last record is older than the retention period.
+// AuditPrune deletes the audit records below To. The leader proposes it after reading those records
+// back from the archive. The result is CodeDenied unless all of the following hold:
+//   - The sink is an archive.
+//   - From is at most AuditFirst, so no unarchived record is deleted.
+//   - The last record in the archive object is older than the retention period.
 type AuditPrune struct {
 	Sink     string
 	From, To uint64 // range of records in the archive object
@@ -45,10 +47,11 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
-// AuditRetentionStart returns the start of the retention period of record seq, in Unix
-// milliseconds. That is normally the record's timestamp, which the caller passes as dated. The
-// start is earlier if cluster time was later set back before that timestamp; otherwise a clock that
-// once ran years ahead would block pruning for years. It returns the errors of AuditBefore.
+// AuditRetentionStart returns the time, in Unix milliseconds, at which the retention period of
+// audit record seq starts. That is normally the record's timestamp, which the caller passes in the
+// `dated` argument. If the cluster's clock was later corrected to a time before that timestamp, the
+// period starts at the corrected time instead. Otherwise a record written while the clock was years
+// ahead could not be pruned for years. It returns the errors of AuditBefore.
 func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

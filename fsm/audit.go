@@ -14,20 +14,21 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// AuditRecord is one leaf of the audit tree. Its LeafBytes method returns the canonical encoding
-// that the tree hashes (RFC 6962, section 2.1). Seq counts from 0, Index is the Raft index, and
-// Time is cluster time in Unix milliseconds. The other fields come from Audit and Result.
+// AuditRecord is one leaf of the audit log's Merkle tree. Its LeafBytes method returns the
+// canonical encoding that the tree hashes (RFC 6962, section 2.1). Seq is the record's number,
+// counted from 0. Index is the Raft index, and Time is cluster time in Unix milliseconds. The other
+// fields come from the Audit and Result types.
 type AuditRecord = auditlog.Record
 
 // AuditQuery selects audit records by Principals, Resources and Actions. A record must match one
-// name in each non-empty list, and a name that ends in a slash matches as a prefix. Where is an
-// optional filter on the remaining public fields. Distinct allows the search to skip repeated
-// records.
+// name in each non-empty list, and a name that ends in a slash matches as a prefix. The Where field
+// is an optional filter on the other unencrypted fields. The Distinct field allows the search to
+// skip repeated records.
 type AuditQuery = auditlog.Query
 
-// Actions of audit records that change who may sign checkpoints. Apply writes these records itself,
-// and rejects other records with these actions, because an offline verifier learns the signers from
-// them.
+// These are the actions of the audit records that change which nodes may sign audit checkpoints. An
+// offline verifier learns the signers from these records, so they must not be forged. Apply
+// therefore writes them itself, and rejects any other record with one of these actions.
 const (
 	ActionGenesis = "genesis"
 	ActionJoin    = "join"
@@ -38,7 +39,8 @@ const (
 var (
 	// ErrOutOfRange means that a record number or tree size is outside the audit log.
 	ErrOutOfRange = auditlog.ErrOutOfRange
-	// ErrPruned means that a read needs audit records that only the archive still has.
+	// ErrPruned means that a read needs audit records that were deleted from the cluster and remain
+	// only in the external archive.
 	ErrPruned = auditlog.ErrPruned
 
 	errStopIteration = errors.New("iteration was stopped")
@@ -48,7 +50,7 @@ var (
 // another format byte, and ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (AuditRecord, error) { return auditlog.ParseLeaf(data) }
 
-// writeAuditRecords appends the audit records of the command to the tree.
+// writeAuditRecords appends the current command's audit records to the audit log.
 func (t *tx) writeAuditRecords(out *outcome) {
 	cmd := &t.cmd
 	for i := range cmd.Audits {
@@ -75,7 +77,7 @@ func (t *tx) writeAuditRecords(out *outcome) {
 		case out.Duplicate:
 			r.Detail = joinDetails(r.Detail, "duplicate")
 		case i < len(out.withheld) && out.withheld[i]:
-			r.Detail = joinDetails(r.Detail, "withheld: another reference of the request was refused")
+			r.Detail = joinDetails(r.Detail, "withheld: another reference of the request was rejected")
 		}
 		t.must(t.audit.Append(&r))
 	}
@@ -111,24 +113,24 @@ func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 	return leaf, err
 }
 
-// AuditRecords yields the records [from, to), oldest first. An error ends the sequence: ErrPruned
-// at the first record that is pruned.
+// AuditRecords yields the records [from, to), oldest first. The sequence stops at the first error.
+// Reaching a pruned record yields ErrPruned.
 func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return iterateRecords(s, AuditSpan{from, to}, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
 		return l.Records(from, to, visit)
 	})
 }
 
-// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. It fails
-// with the same errors as AuditFind.
+// AuditRecordsBackward yields the records [from, to), newest first, and stops before any pruned
+// records. It fails with the same errors as AuditFind.
 func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return s.AuditFind(context.Background(), AuditSpan{from, to}, AuditQuery{})
 }
 
-// AuditFind yields the records in a span that match q, newest first, back to AuditFirst. It reads
-// only the blocks that the index selects, and the records that are not in a block yet. The sequence
-// stops at the first error: a context error, ErrMalformed for damaged data, or an error from a
-// closed store or from Pebble.
+// AuditFind yields the records in a span that match q, newest first, and stops before any pruned
+// records. Records are stored in indexed blocks, so AuditFind reads only the blocks that can match,
+// plus the newest records that are not in a block yet. The sequence stops at the first error: a
+// context error, ErrMalformed for damaged data, or an error from a closed store or from Pebble.
 func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
 	return iterateRecords(s, in, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
 		return l.Find(ctx, in.From, in.To, q, visit)
@@ -138,18 +140,20 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 // AuditSpan is the range of audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore returns the key that preserves the value that ObjClock had before the clock
-// correction at the given Raft index. For the first correction, the preserved value is zero.
+// objClockBefore returns the key under which the previous value of ObjClock is saved when cluster
+// time is corrected at the given Raft index. For the first correction, the saved value is the zero
+// value.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
-// AuditSpans returns the ranges of records with since <= Time < until (Unix milliseconds; 0:
-// unbounded), newest first and none before AuditFirst. Cluster time is monotonic between clock
-// corrections, so it runs a binary search in each such interval. It returns the errors of
-// AuditBefore.
+// AuditSpans returns the ranges of audit records with since <= Time < until, newest first. Both
+// bounds are Unix milliseconds, and 0 means unbounded. Pruned records are left out. There can be
+// several ranges, because a clock correction sets cluster time back, so the same times can occur
+// more than once in the log. It returns the errors of AuditBefore.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
-	// Read the size before ObjClock, so that a concurrent clock correction is not missed.
+	// Read the log's size before reading the last clock correction. In the opposite order, the size
+	// could include records written after a correction that was missed.
 	end := s.AuditSize()
 	mark, _ := read[clockMark](s, ObjClock)
 	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
@@ -173,9 +177,9 @@ func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	return spans, nil
 }
 
-// AuditBefore returns the number of audit records written before a Raft index, but at least
-// AuditFirst. It uses binary search. It returns ErrMalformed for a damaged record, or an error if
-// the store is closed or unreadable.
+// AuditBefore returns the number of audit records written before a Raft index. The result is never
+// less than AuditFirst. It uses binary search. It returns ErrMalformed for a damaged record, or an
+// error if the store is closed or unreadable.
 func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	if index == 0 {
 		return s.AuditFirst(), nil
@@ -183,7 +187,8 @@ func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
 }
 
-// firstRecord runs auditlog.Reader.Search on a snapshot of the log.
+// firstRecord returns the number of the first record in the span for which the `reached` function
+// is true. It runs a binary search (auditlog.Reader.Search) on a snapshot of the log.
 func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
 	err = readLog(s, func(l *auditlog.Reader) (err error) {
 		seq, err = l.Search(in.From, in.To, reached)
@@ -193,10 +198,12 @@ func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq u
 }
 
 // AuditHashes returns a reader of the audit tree's hashes, for proofs with package tlog. The store
-// has the hashes to prove all records and tree sizes from AuditFirst on, the records that are never
-// pruned, and its checkpoints. For any other hash, the reader calls the archived function to fetch
-// the 256 leaves [from, to), and verifies them against the tree. The reader returns ErrPruned if
-// that function is nil, and otherwise any error from the function or the verification.
+// itself has the hashes needed to prove its checkpoints, the records that are never pruned, and all
+// records and tree sizes from AuditFirst on.
+//
+// For any other hash, the reader calls the `archived` function to fetch the 256 leaves [from, to),
+// and verifies them against the tree. The reader returns ErrPruned if that function is nil, and
+// otherwise any error from the function or the verification.
 func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
 	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
 		err = readLog(s, func(l *auditlog.Reader) error {
@@ -271,8 +278,8 @@ func iterateRecords(
 	}
 }
 
-// readLog calls the read function with a snapshot of the audit log, because Apply moves records
-// into blocks concurrently.
+// readLog calls the `read` function with a reader of a database snapshot. The snapshot is needed
+// because Apply may concurrently move audit records from individual keys into blocks.
 func readLog(s *Store, read func(*auditlog.Reader) error) error {
 	d := s.acquire()
 	if d == nil {
@@ -288,8 +295,8 @@ func readLog(s *Store, read func(*auditlog.Reader) error) error {
 	return read(l)
 }
 
-// openAuditLog returns a reader of the audit log in source. It bypasses the cache, because source
-// may be older than the committed state.
+// openAuditLog returns a reader of the audit log in the given database or snapshot. It bypasses the
+// object cache, because a snapshot may be older than the cached state.
 func openAuditLog(source pebble.Reader) (*auditlog.Reader, error) {
 	data, closer, err := source.Get([]byte(objAuditMarks))
 	if errors.Is(err, pebble.ErrNotFound) {

@@ -18,9 +18,10 @@ import (
 var indexRecords = flag.Uint64("index-records", 1<<20,
 	"audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
 
-// BenchmarkAuditIndex compares the replicated index with two alternatives that a node could build
-// in a second, local database: the same Bloom filters, and keys sorted by name. One iteration
-// indexes the whole log, so run it with -benchtime 1x.
+// BenchmarkAuditIndex compares the replicated index of the audit log with two indexes that each
+// node could build in a separate, local database. One alternative uses the same Bloom filters, and
+// the other uses keys sorted by name. One iteration indexes the whole log, so run the benchmark
+// with -benchtime 1x.
 func BenchmarkAuditIndex(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -76,7 +77,8 @@ func BenchmarkAuditIndex(b *testing.B) {
 	}
 
 	b.Run("replicated", func(b *testing.B) {
-		var filters []func() []byte // blocks are preloaded, as Apply has them in memory
+		// load the blocks before measuring, because Apply would already have them in memory
+		var filters []func() []byte
 		for first := uint64(0); first < size; first += 256 {
 			filter, _ := s.ReadBlock(first)
 			filters = append(filters, filter)

@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// logFixture keeps a reference copy of each audit record from before it moves into a block, and a
-// reference Merkle tree.
+// logFixture keeps reference data to compare the audit log with: a copy of each record, taken
+// before the record moves into a block, and a Merkle tree.
 type logFixture struct {
 	*fixture
 	disk   vfs.FS
@@ -356,8 +356,8 @@ func TestReadersMissNothingWhileBlocksAreBuilt(t *testing.T) {
 	}
 }
 
-// A search for an absent name must succeed despite a damaged block, which proves that it skipped
-// the block.
+// A search for a name that is not in the log must succeed even though a block is damaged. That
+// proves that the search used the index to skip the block.
 func TestSearchesUseTheIndex(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)

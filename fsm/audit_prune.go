@@ -5,7 +5,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// objAuditMarks is the key of the singleton auditlog.Marks.
+// objAuditMarks is the database key of the only auditlog.Marks object, which tracks how far the
+// audit log has been packed and pruned.
 const objAuditMarks = "auditmarks"
 
 // keptRecords selects the audit records that are never pruned, because offline verifiers need them
@@ -33,9 +34,9 @@ func committedLog(t *tx) *auditlog.Reader {
 	return auditlog.NewReader(db.Pebble(t.s.db), marksOf(t.s), &keptRecords)
 }
 
-// pruneAudit marks all audit records before the given record number as pruned. They must be covered
-// by a checkpoint from an earlier entry. They become unreadable immediately, and the next entry
-// deletes their blocks.
+// pruneAudit marks all audit records before the given record number as pruned. Those records must
+// be covered by a signed checkpoint that an earlier Raft entry stored. They become unreadable
+// immediately, but their data is deleted only when the next Raft entry is applied.
 func (t *tx) pruneAudit(below uint64) Code {
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
@@ -46,8 +47,9 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// maintainAuditLog runs at the end of each Raft entry. It deletes the blocks that earlier entries
-// pruned, and packs each full run of earlier audit records into a block.
+// maintainAuditLog runs at the end of each Raft entry. Whenever earlier entries have written enough
+// audit records to fill a block, it packs those records into one. It also deletes the blocks whose
+// records earlier entries have pruned.
 func (t *tx) maintainAuditLog() {
 	before := marksOf(t.s)
 	dropTo := min(auditlog.BlockStart(before.First), before.InBlocks)
@@ -58,7 +60,8 @@ func (t *tx) maintainAuditLog() {
 	if dropTo > before.Dropped {
 		t.dropBlocks(before.Dropped, dropTo)
 		if dropTo == auditlog.BlockStart(before.First) {
-			// The ranges start at 0, in case a restart interrupted an earlier compaction.
+			// Schedule a compaction of the deleted keys to reclaim disk space. Start the key ranges
+			// at record 0, in case a restart interrupted an earlier compaction.
 			checkpoints := db.KeyRange{From: []byte(objCheckpoint(0)), To: []byte(objCheckpoint(dropTo))}
 			t.freed = append([]db.KeyRange{checkpoints}, auditlog.BlockRanges(dropTo)...)
 		}
@@ -72,8 +75,9 @@ func (t *tx) maintainAuditLog() {
 	t.accept()
 }
 
-// dropBlocks deletes the blocks and checkpoints of the records [from, to). The checkpoints on both
-// sides of each change of signers are retained, and remain provable.
+// dropBlocks deletes the blocks that hold the audit records [from, to), and the checkpoints in that
+// range. It keeps the checkpoints just before and after each change to the set of signing nodes,
+// along with the Merkle tree hashes needed to prove those checkpoints.
 func (t *tx) dropBlocks(from, to uint64) {
 	var retained []uint64
 	for _, seq := range t.s.trustChanges() {
@@ -81,7 +85,9 @@ func (t *tx) dropBlocks(from, to uint64) {
 		over, _ := t.s.CheckpointFrom(seq + 1)
 		for _, c := range []Checkpoint{before, over} {
 			if max(from, 1) <= c.Size && c.Size < to {
-				t.put(objCheckpoint(c.Size), &c) // staged puts are written at commit, so they survive the DeleteRange
+				// Keep this checkpoint by storing it again. t.put takes effect at commit, which is
+				// after the range deletion below.
+				t.put(objCheckpoint(c.Size), &c)
 				retained = append(retained, c.Size)
 			}
 		}

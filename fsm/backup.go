@@ -20,39 +20,41 @@ import (
 // created (Backup) and that it was read back (BackupVerified). A restore loads the export on one
 // node, which then bootstraps a new cluster from it (BootstrapRestored).
 
-// Actions of audit records about backups and restores. Apply writes the details of these records,
-// because offline verifiers trust them.
+// These are the actions of the audit records for backups and restores. Apply itself writes the
+// Detail field of these records, because offline verifiers trust that field.
 const (
 	ActionBackup  = "backup"
 	ActionRestore = "restore"
 )
 
-// ObjBackup is the key of the newest Backup.
+// ObjBackup is the database key of the newest Backup.
 const ObjBackup = "backup"
 
-// Backup describes a backup, and is the command that records one. Its audit record contains the
-// file's digest, so the signatures on the next checkpoint also authenticate the file.
+// Backup describes a backup, and is also the command that records one. The command's audit record
+// contains the backup file's digest. The next signed checkpoint of the audit log therefore
+// authenticates the file too.
 type Backup struct {
 	Name    string
-	Digest  []byte // SHA-256 of the file, without the proof at its end
+	Digest  []byte // SHA-256 of the backup file, excluding the audit log proof appended to it
 	MAC     []byte // MAC of Digest, under a key derived from the root key
 	Bytes   uint64
 	Index   uint64 // Raft index of the backed-up state
 	Records uint64 // number of audit records in the backup
 
-	// Set by Apply.
+	// Apply sets the following fields.
 	Time    int64
 	Seq     uint64 // number of this backup's audit record
 	Changed uint64
 
-	Verified      int64 // Time of the newest backup that was read back and verified; 0: none yet
+	Verified      int64 // creation time of the newest backup that was read back and verified; 0 if none
 	VerifiedBytes uint64
 }
 
-// BackupVerified records that the newest backup is complete and was read back. It is separate from
-// Backup, which is committed before the end of the file is written.
+// BackupVerified records that the newest backup is complete and was read back. This needs a
+// separate command, because the Backup command is committed before the backup file is completely
+// written.
 type BackupVerified struct {
-	Seq uint64 // Seq of the verified Backup
+	Seq uint64 // the Seq field of the Backup that was verified
 }
 
 func (o *Backup) changed() uint64 { return o.Changed }
@@ -102,21 +104,24 @@ func (b *BackupVerified) apply(t *tx) outcome {
 type Restore struct {
 	ID     []byte // 8 random bytes, which become part of the audit log's name
 	Record uint64 // number of the restore's audit record
-	Time   int64  // cluster time of the restore; single-use assertions issued until then are rejected
+	// Time is the cluster time of the restore. Single-use login credentials (assertions) issued up
+	// to this time are rejected, because they may have been used after the backup was taken.
+	Time int64
 }
 
 const restoreIDSize = 8
 
 // BootstrapParams holds the parameters of Store.BootstrapRestored.
 type BootstrapParams struct {
-	Cluster Cluster // updated Cluster with its MAC; Restored must end with this restore
-	Member  Member  // the new cluster's only member, approved, with its MAC
-	History uint64  // a new event history number, so that watchers resynchronize
-	Time    int64   // new cluster time; must not precede the backup's time
-	Detail  string  // appended to the signer in the audit record's detail
+	// the updated Cluster with its MAC; the last element of its Restored field must be this restore
+	Cluster Cluster
+	Member  Member // the new cluster's only member; must be approved and have a MAC
+	History uint64 // a new, nonzero ID for the event history, which makes watching clients resynchronize
+	Time    int64  // new cluster time; must not precede the backup's time
+	Detail  string // extra text for the Detail field of the restore's audit record
 
-	PrivateGeneration uint32 // key generation of Private
-	Private           []byte // private part of the audit record
+	PrivateGeneration uint32 // generation of the key that encrypted Private
+	Private           []byte // encrypted part of the audit record
 }
 
 // droppedAtRestore lists the key prefixes that a restore deletes: credentials, members and proposed
@@ -127,9 +132,9 @@ var droppedAtRestore = []string{
 }
 
 // BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit
-// record. It acts like the first entry of a new log: the index and the term advance by one. Call it
-// before passing the store to Raft. It is not a log command, because a leader could then make
-// itself the only member.
+// record. It acts like the first entry of a new Raft log: the index and the term advance by one.
+// Call it before passing the store to Raft. It is deliberately not a Raft command, because a
+// compromised leader could use such a command to make itself the only member.
 //
 // It returns snapshot.ErrOtherCluster if a.Cluster is not the state's cluster, an error that names
 // any other invalid field, or Pebble's error.
@@ -201,21 +206,22 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	t.accept()
 	t.putSigners()
 
-	// The old nodes' shares still unlock the backup's root key, so it must be rotated.
+	// Schedule a rotation of the root key, because the old cluster's nodes still hold shares that
+	// unlock it.
 	t.updateKeyRotation(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
-	t.finishKeyRotation(KeyNodeShares) // the restore has discarded all node shares
+	// the restore discarded all node shares, so they no longer need rotating
+	t.finishKeyRotation(KeyNodeShares)
 	t.accept()
 
-	// The database users that the leases created still exist. Revoking the leases drops those
-	// users.
+	// Revoke all leases, so that the temporary database users created for them are dropped.
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		t.revokeLeases(LeasesOfRole, leaseRoleOf(terms.Role.Vault, terms.Role.Name))
 		t.accept()
 	}
 
-	// Targets may have newer credentials than the backup, so rotations are paused until an operator
-	// has reviewed them. An attempt in progress still completes, because the backup contains its
-	// value.
+	// Pause all secret rotations until an operator has reviewed them, because the external servers
+	// may have newer credentials than the backup. A rotation attempt that was in progress still
+	// completes, because the backup contains its new value.
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index
@@ -225,26 +231,29 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	t.accept()
 }
 
-// Export is a snapshot stream of the whole state as of one entry, which Store.Restore accepts.
-// Bytes is its length. Reading fails with snapshot.ErrDamaged if a file does not match its
-// checksum.
+// Export is a stream of the whole state as of one Raft entry, in the snapshot format that
+// Store.Restore accepts. The Bytes field is the stream's length. Reading fails with
+// snapshot.ErrDamaged if a file does not match its checksum.
 type Export struct {
 	io.ReadCloser
 	At      Position
-	Time    int64  // cluster time
+	Time    int64  // cluster time of the exported state
 	Records uint64 // number of audit records
 	Bytes   int64
 }
 
 // ExportOptions reduces the load that an export puts on a running node. Both fields may be nil.
 type ExportOptions struct {
-	Snapshots *snapshot.Store // this store's snapshots, whose table checksums are reused
-	Pace      func() error    // called before each file read; may block, and an error aborts the export
+	// this store's Raft snapshots; their file checksums are reused instead of recomputed
+	Snapshots *snapshot.Store
+	// called before each file read; may block to throttle the export, or fail to abort it
+	Pace func() error
 }
 
-// Export returns a consistent copy of the state while Apply continues. It blocks until the previous
-// export is closed, so the caller must close the result. It returns an error if the store is
-// closed, the error of opts.Pace, and those of Pebble and the file system.
+// Export returns a consistent copy of the state, without blocking Apply. Only one export can be
+// open at a time: Export waits until the previous one is closed, so the caller must close the
+// result. It returns an error if the store is closed, and passes on errors from opts.Pace, Pebble
+// and the file system.
 func (s *Store) Export(opts ExportOptions) (*Export, error) {
 	s.exporting.Lock()
 	dir := s.dir.Join(db.ExportDir)
@@ -292,8 +301,9 @@ func (s *Store) export(dir string, opts ExportOptions, done func()) (*Export, er
 	return e, nil
 }
 
-// exportOf reads the position, cluster time and audit log size from a Pebble checkpoint. A
-// checkpoint never contains a partially applied entry.
+// exportOf reads the Raft position, cluster time and audit log size from the Pebble checkpoint in
+// dir. The values are consistent, because a checkpoint never contains a partially applied Raft
+// entry.
 func (s *Store) exportOf(dir string) (*Export, error) {
 	d, err := db.OpenReadOnly(s.dir, db.ExportDir)
 	if err != nil {

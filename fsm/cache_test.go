@@ -46,7 +46,7 @@ func TestCacheIsBounded(t *testing.T) {
 	if n == 0 || n > 50 {
 		t.Errorf("%d objects are kept", n)
 	}
-	c = fill() // start over, because counting marked every entry as used
+	c = fill() // refill the cache, because counting the entries marked them all as used
 	c.Put("x", &Policy{Name: "1"}, 100)
 	for i := range 15 {
 		c.Put(string(be64(uint64(i))), nil, 0)

@@ -14,9 +14,9 @@ import (
 )
 
 // Replicated calls visit for every replicated key and its value, in key order. Two stores at the
-// same index yield identical bytes. Node-local data, the position and Raft's configuration, is left
-// out. Key and value are valid only during the call. It returns the first error of visit, or an
-// error if the store is closed or unreadable.
+// same index yield identical bytes. It leaves out the node-local data, namely the last applied
+// position and the Raft configuration. Key and value are valid only during the call. It returns the
+// first error of visit, or an error if the store is closed or unreadable.
 func (s *Store) Replicated(visit func(key, value []byte) error) error {
 	d := s.acquire()
 	if d == nil {
@@ -44,7 +44,7 @@ func replicated(d *db.DB, visit func(key, value []byte) error) error {
 // It also fails if the store is closed or unreadable. It is slow and blocks Apply. The checks for
 // each kind of object are at the end of the file that defines it.
 func (s *Store) Verify() error {
-	s.applying.Lock() // some checks read fields that this lock guards
+	s.applying.Lock() // block Apply, because some checks read fields that Apply writes
 	defer s.applying.Unlock()
 	d := s.acquire()
 	if d == nil {
@@ -92,7 +92,7 @@ func (v *verifier) reportf(format string, args ...any) {
 
 func (v *verifier) lookup(name string) object { return v.objects[name] }
 
-// load decodes one key and runs the checks that need no other keys.
+// load decodes one key-value pair of the database, and runs the checks that involve only that pair.
 func (v *verifier) load(key, value []byte) error {
 	name := string(key)
 	if v.audit.AddKey(key, value) {

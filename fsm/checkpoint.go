@@ -16,9 +16,10 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// A checkpoint is a statement about the audit tree, signed by nodes. Anyone who holds one can later
-// verify that no record was changed or removed. Changes of signers are audited too, so an offline
-// verifier can follow the signers from genesis on.
+// A checkpoint is a statement about the audit log's Merkle tree, signed by nodes. Anyone who holds
+// a checkpoint can later verify that no record was changed or removed. Each change to the set of
+// signing nodes is itself audited, so an offline verifier can track that set from the cluster's
+// creation on.
 
 // Checkpoint is a signed statement of the audit tree's size and root hash, like a signed tree head
 // (RFC 6962, section 3.5).
@@ -27,10 +28,10 @@ type Checkpoint struct {
 	Size       uint64
 	Root       []byte
 	Time       int64
-	Signatures []Signature // sorted by node
+	Signatures []Signature // sorted by node ID
 }
 
-// Signature is one node's signature over the checkpoint's note text.
+// Signature is one node's signature over the result of Checkpoint.NoteText.
 type Signature struct {
 	Node      string
 	Signature []byte // uses the algorithm of the node's key; see package identity
@@ -42,9 +43,10 @@ type Signer struct {
 	Key []byte // public key in PKIX form
 }
 
-// signerSet lists the nodes authorized to sign checkpoints. A set applies from the tree size in its
-// database key until the next set. Sets are never deleted: to trust a checkpoint, a verifier needs
-// the signers of the previous checkpoint, however many changes lie between the two.
+// signerSet lists the nodes authorized to sign checkpoints. Its database key contains the audit
+// tree size from which the set applies, until the next set takes over. Old sets are never deleted.
+// To trust a checkpoint, a verifier needs the signers of the previous checkpoint, and the signers
+// may have changed many times in between.
 type signerSet struct{ Signers []Signer }
 
 const (
@@ -64,13 +66,14 @@ func (c Checkpoint) NoteText() []byte {
 	return append(strconv.AppendInt(b, c.Time, 10), '\n')
 }
 
-// Checkpoint returns the checkpoint of exactly this size.
+// Checkpoint returns the checkpoint that covers exactly the given number of audit records.
 func (s *Store) Checkpoint(size uint64) (Checkpoint, bool) {
 	return read[Checkpoint](s, objCheckpoint(size))
 }
 
-// Checkpoints yields the checkpoints of at least this size, smallest first. There can be millions.
-// It therefore reads a page at a time and keeps no iterator open in between.
+// Checkpoints yields the checkpoints that cover at least the given number of audit records,
+// smallest first. There can be millions, so it reads them a page at a time, and keeps no database
+// iterator open between pages.
 func (s *Store) Checkpoints(size uint64) iter.Seq[Checkpoint] {
 	return func(yield func(Checkpoint) bool) {
 		for from := size; ; {
@@ -97,7 +100,8 @@ func (s *Store) checkpointPage(size uint64) (page []Checkpoint) {
 	return page
 }
 
-// CheckpointFrom returns the smallest checkpoint of at least this size.
+// CheckpointFrom returns the first checkpoint that covers at least the given number of audit
+// records.
 func (s *Store) CheckpointFrom(size uint64) (Checkpoint, bool) {
 	for _, o := range s.scan(prefixCheckpoint, objCheckpoint(size)) {
 		return *o.(*Checkpoint), true
@@ -105,12 +109,12 @@ func (s *Store) CheckpointFrom(size uint64) (Checkpoint, bool) {
 	return Checkpoint{}, false
 }
 
-// LatestCheckpoint returns the largest checkpoint.
+// LatestCheckpoint returns the checkpoint that covers the most audit records.
 func (s *Store) LatestCheckpoint() (Checkpoint, bool) {
 	return s.lastCheckpoint(prefixEnd(prefixCheckpoint))
 }
 
-// checkpointUpTo returns the largest checkpoint of at most this size.
+// checkpointUpTo returns the last checkpoint that covers at most the given number of audit records.
 func (s *Store) checkpointUpTo(size uint64) (Checkpoint, bool) {
 	return s.lastCheckpoint([]byte(objCheckpoint(size + 1)))
 }
@@ -139,7 +143,8 @@ func (s *Store) lastCheckpoint(below []byte) (Checkpoint, bool) {
 	return *o.(*Checkpoint), true
 }
 
-// SignersAt returns the nodes authorized to sign a checkpoint of this size.
+// SignersAt returns the nodes authorized to sign a checkpoint that covers the given number of audit
+// records.
 func (s *Store) SignersAt(size uint64) (signers []Signer) {
 	for name, o := range s.scan(prefixSigners, "") {
 		if name > objSigners(size) {
@@ -159,11 +164,12 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps lists the audit records of member removals that no checkpoint can authenticate,
-// starting at the given record number. After such a removal, no majority of the previous
-// checkpoint's signers remains: for example, one of two members left, or several left within a
-// second. An offline verifier must be told to trust these records explicitly. The same applies to
-// recovery records, which are not listed.
+// SignerGaps returns the numbers of the audit records, starting at the given number, at which a
+// member removal broke the chain of trust between checkpoints. The chain breaks when half or fewer
+// of the previous checkpoint's signers remain, so that no later checkpoint can authenticate the
+// removal. For example, one of two members was removed, or several were removed within a second. An
+// offline verifier must be told to trust these records explicitly. The records of disaster
+// recoveries need the same explicit trust, but are not included in the result.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64
@@ -193,9 +199,9 @@ func (s *Store) SignerGaps(from uint64) []uint64 {
 	return gaps
 }
 
-// apply stores a checkpoint, merging its signatures with any already stored for it. The root hash
-// is compared with the tree as it was before this entry, because no signer can have seen a later
-// tree.
+// apply stores a checkpoint. If the checkpoint already exists, the signatures are merged. The root
+// hash is verified against the audit tree as it was before this Raft entry, because no node can
+// have signed a later tree.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.auditSize || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
@@ -211,7 +217,8 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	c := *b
 	if have := find[Checkpoint](t, objCheckpoint(b.Size)); have != nil {
 		if have.Origin != b.Origin || have.Time != b.Time {
-			return reject(CodeConflict) // signatures cover origin and time, so they cannot be merged
+			// the stored signatures are for a different Origin or Time, so they cannot be merged
+			return reject(CodeConflict)
 		}
 		c = *have
 		c.Signatures = append(slices.Clone(have.Signatures), b.Signatures...)
@@ -224,12 +231,13 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	return done()
 }
 
-// Old checkpoints are thinned out, because a later checkpoint proves everything that an earlier one
-// does, except how early the records existed. Among checkpoints older than thinAfter, only the last
-// one per thinPeriod and per thinRecords is kept.
+// Most old checkpoints are deleted ("thinned out"). That is safe, because a later checkpoint covers
+// the same audit records. Only the evidence that the records already existed at the earlier time is
+// lost. Of the checkpoints older than thinAfter, the last one in each thinPeriod is kept, and so is
+// the last one in each range of thinRecords records.
 const (
 	thinAfter   = 24 * thinPeriod
-	thinPeriod  = 3_600_000 // milliseconds
+	thinPeriod  = 3_600_000 // one hour, in milliseconds
 	thinRecords = 1 << 14
 	thinAtOnce  = 256 // maximum number of checkpoints examined per command
 )
@@ -243,7 +251,8 @@ func (t *tx) thinCheckpoints() {
 	for _, o := range t.s.scan(prefixCheckpoint, objCheckpoint(marks.Thinned+1)) {
 		next := o.(*Checkpoint)
 		if c != nil {
-			// the clock may have been set back
+			// The age is an absolute difference, because c.Time can be in the future if cluster
+			// time was set back.
 			if looked == thinAtOnce || max(t.time-c.Time, c.Time-t.time) < thinAfter {
 				break
 			}
@@ -263,8 +272,8 @@ func (t *tx) thinCheckpoints() {
 	}
 }
 
-// trustChanges returns the numbers of the audit records for signer changes and recoveries, in no
-// particular order.
+// trustChanges returns the numbers of the audit records that changed the set of checkpoint signers
+// or recorded a disaster recovery, in no particular order.
 func (s *Store) trustChanges() []uint64 {
 	recovery, _ := s.Recovery()
 	return append(s.SignerChanges(0), recovery.Records...)

@@ -14,8 +14,8 @@ import (
 // everything. ClockJump advances it further, and ClockCorrect sets it back. Both require clock
 // readings from a majority of the voters, signed with their HSM keys.
 
-// Tick advances cluster time and deletes expired objects while the cluster is idle. Every other
-// entry does both as well.
+// Tick is an empty command that keeps cluster time advancing while the cluster is idle. Like any
+// other Raft entry, its entry also triggers the deletion of expired objects.
 type Tick struct{}
 
 // ClockJump advances cluster time by more than MaxClockStep, up to a time that the clocks of a
@@ -25,8 +25,9 @@ type ClockJump struct {
 	Readings []ClockReading
 }
 
-// ClockCorrect sets cluster time back to a time that a majority of the voters has not passed. It
-// first deletes everything that expired under the wrong time, so that nothing becomes valid again.
+// ClockCorrect is the command that sets cluster time back after it has run ahead. The clocks of a
+// majority of the voters must be at or before the new time. The command first deletes everything
+// that expired under the wrong time, so that nothing becomes valid again.
 type ClockCorrect struct{ Readings []ClockReading }
 
 // ClockReading is a signed reading of one node's clock.
@@ -36,12 +37,13 @@ type ClockReading struct {
 	Signature []byte
 }
 
-// ClockState returns the value that protects clock readings against replay: the index of the last
-// correction and cluster time, 8 big-endian bytes each. A node signs it together with its clock,
-// and Apply accepts the reading only while the value is unchanged. It never repeats once cluster
-// time has moved.
+// ClockState returns the value that protects clock readings against replay. It consists of the Raft
+// index of the last clock correction, followed by the current cluster time, as 8 big-endian bytes
+// each. A node signs this value together with its clock reading, and Apply accepts the reading only
+// while the value is unchanged. Once cluster time has moved, the same value never occurs again.
 func (s *Store) ClockState() []byte {
-	// Read the mark before the time, so that a concurrent correction makes the result stale.
+	// Read the last clock correction before reading the time. If a new correction happens between
+	// the two reads, the result is only out of date, which is harmless.
 	m, _ := read[clockMark](s, ObjClock)
 	return clockState(m.Changed, s.Time())
 }
@@ -50,8 +52,9 @@ func clockState(corrected uint64, now int64) []byte {
 	return append(be64(corrected), be64(uint64(now))...)
 }
 
-// Message returns the bytes that the node signs. state is the node's Store.ClockState, or empty if
-// the reading only serves to compare clocks.
+// Message returns the bytes that the node signs for this reading. The `state` argument is the
+// node's Store.ClockState. It is empty if the reading is used only to compare clocks, and not to
+// change cluster time.
 func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	fields := [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))}
 	if len(state) > 0 {
@@ -64,8 +67,8 @@ func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	return b
 }
 
-// MajorityTime returns the latest time that the clocks of a majority have reached, given the number
-// of voters. It returns false if there are too few readings.
+// MajorityTime returns the latest time that a majority of the voters' clocks have reached. The
+// `voters` argument is the total number of voters. It returns false if there are too few readings.
 func MajorityTime(readings []ClockReading, voters int) (int64, bool) {
 	majority := voters/2 + 1
 	if len(readings) < majority {
@@ -83,10 +86,11 @@ func sortedTimes(readings []ClockReading) []int64 {
 	return times
 }
 
-// ObjVoters is the key of the list of voters in the last applied Raft configuration.
+// ObjVoters is the database key of the list of voters in the last applied Raft configuration.
 const ObjVoters = "voters"
 
-// voters is stored under ObjVoters, from Genesis on.
+// voters lists the IDs of the Raft voters. It is stored under ObjVoters, and exists from the
+// cluster's creation on.
 type voters struct {
 	IDs     []string
 	Changed uint64
@@ -94,19 +98,22 @@ type voters struct {
 
 func (o *voters) changed() uint64 { return o.Changed }
 
-// putVoters sets the voters at genesis, and after a restore or recovery.
+// putVoters stores the list of Raft voters. It is called when the cluster is created, restored or
+// recovered.
 func (t *tx) putVoters(ids ...string) {
 	t.put(ObjVoters, &voters{IDs: ids, Changed: t.index})
 }
 
-// ObjClock is the key of the object that records the last correction of cluster time.
+// ObjClock is the database key of the object that records the last correction of cluster time.
 const ObjClock = "clock"
 
-// clockMark is stored under ObjClock. Times are Unix milliseconds.
+// clockMark records the last time that cluster time was set back. It is stored under ObjClock.
+// Times are Unix milliseconds.
 type clockMark struct {
-	Latest    int64 // the highest cluster time before any correction
+	// the highest value that cluster time had reached when it was set back, over all corrections
+	Latest    int64
 	Changed   uint64
-	Corrected int64 // the target time of the last correction
+	Corrected int64 // the time to which the last correction set the clock
 }
 
 // lastCorrection returns the last correction of cluster time, or the zero value if there was none.
@@ -117,8 +124,9 @@ func (t *tx) lastCorrection() clockMark {
 	return clockMark{}
 }
 
-// oldestRequestTime returns the time before which stored request results may have been deleted.
-// That includes results deleted early because cluster time was wrong before a correction.
+// oldestRequestTime returns the creation time of the oldest request whose result is guaranteed to
+// be still stored for deduplicating retries. It takes into account that results are deleted too
+// early while cluster time runs ahead.
 func (t *tx) oldestRequestTime() int64 {
 	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
@@ -129,8 +137,8 @@ func (t *tx) oldestRequestTime() int64 {
 
 func (*Tick) apply(*tx) outcome { return done() }
 
-// apply advances cluster time. It must be the first record of its entry, so that all records of an
-// entry see the same time.
+// apply advances cluster time. A ClockJump must be the first command in its Raft entry, so that all
+// commands in the entry see the same time.
 func (b *ClockJump) apply(t *tx) outcome {
 	if !t.first {
 		return reject(CodeClock)
@@ -165,8 +173,8 @@ func (t *tx) verifyReadings(readings []ClockReading) (int64, bool) {
 	return MajorityTime(readings, len(known.IDs))
 }
 
-// setTime sets the entry's time. Cluster time never decreases here, and advances by at most
-// MaxClockStep.
+// setTime sets the cluster time for the current Raft entry from the time that the leader proposed.
+// It never moves the time back, and advances it by at most MaxClockStep.
 func (t *tx) setTime(proposed int64) {
 	t.proposed = proposed
 	if t.cluster() == nil {
@@ -180,8 +188,9 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// recheckEntryTime accepts the entry's time if a ClockJump in its first record has brought it
-// within range.
+// recheckEntryTime reconsiders a Raft entry whose proposed time was too far ahead. If the entry's
+// first command was a ClockJump that advanced cluster time far enough, the proposed time is now
+// accepted.
 func (t *tx) recheckEntryTime() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false
@@ -192,20 +201,23 @@ func (t *tx) recheckEntryTime() {
 // millis converts a duration to milliseconds.
 func millis[D ~int64](d D) int64 { return int64(d) / 1e6 }
 
-// Setting cluster time back must not revive anything that has expired. Expired credentials are
-// deleted from the state. Encrypted variables and login assertions are not stored, and the records
-// of their revocation or use are deleted when they expire. For those, pipelines and issuers keep a
-// high-water mark of the time instead.
+// Setting cluster time back must not revive anything that has expired. For stored credentials, it
+// is enough to delete the expired ones. Encrypted variables and login assertions can't be deleted,
+// because clients hold them. The cluster only records that they were revoked or used, and deletes
+// those records at expiry. So each pipeline and each assertion issuer remembers the latest time
+// reached (a high-water mark), and expiry is checked against that time too.
 
-// apply sets cluster time back. Like ClockJump, it must be the first record of its entry.
+// apply sets cluster time back. Like ClockJump, a ClockCorrect must be the first command in its
+// Raft entry.
 func (b *ClockCorrect) apply(t *tx) outcome {
 	if !t.first {
 		return reject(CodeClock)
 	}
 	now, ok := t.verifyReadings(b.Readings)
 	if ok {
-		// Use the earliest time that a majority has not passed. With MajorityTime, a single slow
-		// clock could determine the result.
+		// Choose the earliest time such that a majority of the clocks are at or before it.
+		// MajorityTime is unsuitable here, because it could let a single slow clock set the time
+		// back.
 		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
@@ -223,7 +235,7 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	t.markIssuers()
 	t.put(objClockBefore(t.index), new(t.lastCorrection()))
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
-		t.del(ObjAccess) // key holders must approve break-glass access again
+		t.del(ObjAccess) // discard pending approvals of break-glass access; key holders must give them again
 	}
 	t.unconfirmSinkChanges()
 	t.put(ObjClock, &clockMark{Latest: max(t.time, t.lastCorrection().Latest), Corrected: now, Changed: t.index})
@@ -231,8 +243,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	return done()
 }
 
-// dropExpiredCredentials deletes the expired credentials that are retained only for error messages.
-// They would become valid again under an earlier cluster time.
+// dropExpiredCredentials deletes expired credentials, which are normally kept for a while to give
+// better error messages. Otherwise they would become valid again when cluster time is set back.
 func (t *tx) dropExpiredCredentials() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
@@ -260,8 +272,10 @@ func (t *tx) dropExpiredCredentials() {
 	}
 }
 
-// dropFutureLogins revokes tokens whose issue time is after the corrected time, because they would
-// outlive their TTL. It also deletes stale consumers, which would otherwise block rotations again.
+// dropFutureLogins revokes the tokens that were issued later than the corrected cluster time,
+// because they would stay valid longer than their TTL. It also deletes the consumers (processes
+// that use a secret) whose heartbeat has timed out. After the correction they would look alive
+// again, and secret rotations would wait for them.
 func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -277,8 +291,9 @@ func (t *tx) dropFutureLogins(now int64) {
 	}
 }
 
-// requeueLeases shifts the retry times of revoked leases back along with cluster time. Otherwise
-// their database users would not be dropped until the wrong time is reached.
+// requeueLeases moves the next cleanup attempt of each revoked lease back by the same amount as
+// cluster time. Otherwise the lease's database user would not be dropped until the clock reached
+// the old, incorrect time.
 func (t *tx) requeueLeases(now int64) {
 	for _, key := range slices.Collect(t.names(prefixLeaseQueue, "")) {
 		have := find[Lease](t, ObjLease([16]byte([]byte(key[len(key)-16:]))))
@@ -294,18 +309,18 @@ func (t *tx) requeueLeases(now int64) {
 	}
 }
 
-// KeyMark is a high-water mark for one pipeline key. It keeps encrypted variables expired after
-// cluster time is set back.
+// KeyMark records the highest cluster time that one of a pipeline's keys has seen. It ensures that
+// expired variables encrypted to that key stay expired after cluster time is set back.
 type KeyMark struct {
 	ID []byte
 	// Latest is the highest cluster time during the key's lifetime, in Unix milliseconds. Encrypted
 	// variables that expire by then stay expired.
 	Latest int64
-	Ended  bool // the key itself had expired
+	Ended  bool // true if the key itself had expired before cluster time was set back
 }
 
-// pipelineMark holds the KeyMarks of a pipeline's keys as of the last clock correction. It is a
-// separate object because Apply cannot recompute the pipeline's MAC.
+// pipelineMark holds the KeyMarks of a pipeline's keys as of the last clock correction. They are
+// not stored in the Pipeline object, because that object has a MAC, which Apply cannot recompute.
 type pipelineMark struct{ Keys []KeyMark }
 
 func objPipelineMark(vault, name string) string { return "pipelinemark/" + vault + "/" + name }
@@ -321,8 +336,8 @@ func (m *pipelineMark) key(id []byte) KeyMark {
 	return KeyMark{}
 }
 
-// KeyMark returns the high-water mark of a pipeline key. It returns the zero value if cluster time
-// was not set back since the key was created.
+// KeyMark returns the KeyMark of the pipeline key with the given ID. It returns the zero value if
+// cluster time has not been set back since the key was created.
 func (s *Store) KeyMark(vault, pipeline string, id []byte) KeyMark {
 	m, _ := read[pipelineMark](s, objPipelineMark(vault, pipeline))
 	return m.key(id)
@@ -343,9 +358,9 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark tracks the latest issue time among the single-use assertions of one issuer that were
-// used to log in. Times are Unix milliseconds by the issuer's clock, which may also have been
-// wrong.
+// issuerMark tracks, for one identity provider (issuer), the newest single-use assertion that has
+// been used to log in. Times are Unix milliseconds according to the issuer's clock, which may have
+// been wrong just like cluster time.
 type issuerMark struct {
 	Newest    int64 // latest issue time of any used assertion
 	Forgotten int64 // value of Newest at the last clock correction
@@ -369,8 +384,9 @@ func (t *tx) markIssuers() {
 	}
 }
 
-// admitAssertion records the use of a single-use assertion. It returns false if the record of an
-// earlier use may have been deleted before cluster time was set back.
+// admitAssertion records that a single-use assertion was used to log in. It returns false if the
+// login could be an undetectable replay. That is possible after cluster time was set back, because
+// the record of the first use may already have expired and been deleted.
 func (t *tx) admitAssertion(b *Login) bool {
 	clock, m := t.lastCorrection(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {

@@ -69,8 +69,8 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	}
 }
 
-// Operators set cluster time back after it followed wrong clocks. Whatever expired under the wrong
-// time stays expired, and a request whose result was deleted is not executed again.
+// Operators set cluster time back after it followed wrong clocks. Whatever expired under the
+// wrong time stays expired, and a request whose result was deleted is not executed again.
 func TestCorrectedTime(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()

@@ -3,28 +3,32 @@ package fsm
 // Cluster describes the cluster as a whole. It is stored unencrypted, so anyone with a node's disk
 // can read it.
 type Cluster struct {
-	ID                 [16]byte
-	Name               string
-	Created            int64
-	Development        bool
-	RequireHardware    bool
-	Sealed             bool // set by "hizo cluster seal": nodes discard their keys and release no shares
-	RootGeneration     uint32
-	RootID             []byte // fingerprint that identifies the root key
-	MACGeneration      uint32
-	AuditGeneration    uint32
-	AuditPublicKey     []byte    // HPKE key to which a sealed node encrypts the private parts of audit records
-	CA                 []byte    // PEM certificate of the client CA
-	OperatorDeal       []byte    // public data of the key holders' shares: an encoded crypto/shares.Deal
-	OperatorKey        []byte    // HPKE public key derived from the seed that the key holders' shares reconstruct
-	OperatorRoot       []byte    // root key, encrypted to OperatorKey
-	OperatorRecipients []string  // age recipients of the key holders, in share order
-	Restored           []Restore // every restore from a backup so far
-	MAC                []byte
+	ID              [16]byte
+	Name            string
+	Created         int64
+	Development     bool
+	RequireHardware bool
+	// set by "hizo cluster seal"; nodes then discard their keys and do not unseal each other
+	Sealed          bool
+	RootGeneration  uint32
+	RootID          []byte // fingerprint that identifies the root key
+	MACGeneration   uint32
+	AuditGeneration uint32
+	// AuditPublicKey is the HPKE public key with which a sealed node, which has no other keys,
+	// encrypts the confidential part of audit records.
+	AuditPublicKey      []byte
+	CA                  []byte    // PEM certificate of the client CA
+	KeyHolderDeal       []byte    // public data of the key holders' shares: an encoded crypto/shares.Deal
+	KeyHolderKey        []byte    // HPKE public key derived from the seed that the key holders' shares reconstruct
+	KeyHolderRoot       []byte    // root key, encrypted to KeyHolderKey
+	KeyHolderRecipients []string  // age recipients of the key holders, in share order
+	Restored            []Restore // every restore from a backup so far
+	MAC                 []byte
 
-	Deal         uint64 // number of the active set of node shares; 0: none, so key holders must unseal
-	PendingDeal  uint64 // number of the proposed set of node shares; 0: none
-	RetiredBelow uint64 // keys of share sets with a lower number may be destroyed
+	// number of the Deal with the nodes' active Shamir shares; if 0, only key holders can unseal
+	Deal         uint64
+	PendingDeal  uint64 // number of the Deal that is proposed but not yet committed; 0 if there is none
+	RetiredBelow uint64 // nodes may destroy the keys of their shares from any Deal with a lower number
 	Changed      uint64
 }
 
@@ -39,40 +43,43 @@ type Genesis struct {
 	Level      uint32 // feature level of the first node's build
 }
 
-// SealSoftware is the SealKind of a node whose keys are in a file.
+// SealSoftware is the SealKind of a node whose keys are in a file instead of an HSM or TPM.
 const SealSoftware = "software"
 
 // SealFlag sets or clears Cluster.Sealed.
 type SealFlag struct{ Sealed bool }
 
-// Unsealed records that a node has obtained its keys. Method names the source: "quorum" (the shares
-// of other nodes), "operators" (key holders), or "handover" (a node that key holders had unsealed).
-// The method "operators" also clears Cluster.Sealed, unless it was set after their decision.
+// Unsealed records that a node has obtained its keys. Method is one of:
+//   - "quorum": other nodes sent their shares.
+//   - "root-transfer": a node that key holders had unsealed sent the root key.
+//   - "key-holders": key holders entered their shares. This also clears Cluster.Sealed. It is
+//     rejected if the cluster is sealed and Cluster has changed since the node was unsealed.
 type Unsealed struct {
 	Node, Method string
-	Changed      uint64 // Cluster.Changed at the time of the decision
+	Changed      uint64 // value of Cluster.Changed when the node was unsealed
 }
 
-// ObjCluster is the key of the singleton Cluster.
+// ObjCluster is the database key of the only Cluster object.
 const ObjCluster = "cluster"
 
 // MACDomain implements MACed.
 func (Cluster) MACDomain() string { return "hizo/mac/cluster/1" }
 
-// MACBody implements MACed. It covers the fields that administrators and root key rotations set. It
-// omits Sealed and the deal numbers, because Apply changes them.
+// MACBody implements MACed. The MAC covers the fields that administrators and root key rotations
+// set. It omits Sealed, Deal, PendingDeal and RetiredBelow, because Apply changes those fields and
+// cannot recompute the MAC.
 func (c Cluster) MACBody() []byte {
 	t := tuple(nil).bytes(c.ID[:]).text(c.Name).flag(c.Development).flag(c.RequireHardware).
 		number(uint64(c.RootGeneration)).bytes(c.RootID).number(uint64(c.MACGeneration)).
-		number(uint64(c.AuditGeneration)).bytes(c.AuditPublicKey).bytes(c.CA).bytes(c.OperatorDeal).
-		bytes(c.OperatorKey).bytes(c.OperatorRoot).texts(c.OperatorRecipients)
+		number(uint64(c.AuditGeneration)).bytes(c.AuditPublicKey).bytes(c.CA).bytes(c.KeyHolderDeal).
+		bytes(c.KeyHolderKey).bytes(c.KeyHolderRoot).texts(c.KeyHolderRecipients)
 	for _, r := range c.Restored {
 		t = t.bytes(r.ID).number(r.Record).number(uint64(r.Time))
 	}
 	return t
 }
 
-// Cluster returns the cluster's description, or false before Genesis.
+// Cluster returns the cluster's description, or false if the cluster is not initialized yet.
 func (s *Store) Cluster() (Cluster, bool) { return read[Cluster](s, ObjCluster) }
 
 func (b *Genesis) apply(t *tx) outcome {
@@ -86,8 +93,9 @@ func (b *Genesis) apply(t *tx) outcome {
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {
 		return reject(CodeDenied)
 	}
-	// Halt rather than reject: nodes that support the level accept the command, so states would
-	// diverge.
+	// If this build is too old for the cluster's feature level, halt the node instead of rejecting
+	// the command. Newer builds accept the command, so a rejection would make this node's state
+	// diverge from theirs.
 	if b.Level > t.s.highestLevel {
 		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highestLevel})
 	}
@@ -117,7 +125,7 @@ func (b *Genesis) apply(t *tx) outcome {
 	return signersChanged(&c, &m)
 }
 
-// cluster returns the Cluster object, or nil before Genesis.
+// cluster returns the Cluster object, or nil if the cluster is not initialized yet.
 func (t *tx) cluster() *Cluster { return find[Cluster](t, ObjCluster) }
 
 // putCluster applies a change to a copy of the Cluster object, and stores the copy.
@@ -142,11 +150,11 @@ func (b *Unsealed) apply(t *tx) outcome {
 		return reject(CodeDenied)
 	}
 	switch c := t.cluster(); b.Method {
-	case "quorum", "handover":
+	case "quorum", "root-transfer":
 		if c.Sealed {
 			return reject(CodeSealed)
 		}
-	case "operators":
+	case "key-holders":
 		if c.Sealed && c.Changed != b.Changed {
 			return reject(CodeSealed)
 		}

@@ -25,7 +25,8 @@ type UnknownFormatError = format.UnknownError
 // ErrMalformed means that data is not a valid encoding.
 var ErrMalformed = format.ErrMalformed
 
-// bodySince returns the feature level that a body's content requires.
+// bodySince returns the lowest cluster feature level at which the values in a command body are
+// allowed, or 0 if they need no particular level.
 func bodySince(body Body) uint32 {
 	if join, ok := body.(*MemberJoin); ok { // all members must support the new member's signature algorithm
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
@@ -40,7 +41,8 @@ func newLike[T any](example T) T {
 	return reflect.New(reflect.TypeOf(example).Elem()).Interface().(T)
 }
 
-// EncodeEntry encodes an entry for raft.Apply. The first byte is EntryFormat. It checks no limits.
+// EncodeEntry encodes an entry for raft.Apply. The first byte is EntryFormat. EncodeEntry does not
+// enforce any size limits.
 func EncodeEntry(e Entry) []byte {
 	if e.Time < 0 {
 		return format.Encode(EntryFormat, &e)
@@ -68,8 +70,8 @@ func DecodeEntry(data []byte) (Entry, error) {
 	return e, nil
 }
 
-// EncodeCommand encodes a command for Entry.Records. The caller must check the result against
-// MaxRecord.
+// EncodeCommand encodes a command for Entry.Records. The caller must check that the result is at
+// most MaxRecord bytes long.
 func EncodeCommand(c Command) []byte {
 	return writeCommand(&storedCommand{
 		Kind: c.Kind().Number, Principal: c.Principal, Request: c.Request, Fingerprint: c.Fingerprint, Term: c.Term,
@@ -114,7 +116,8 @@ func decodeCommand(data []byte) (Command, *Kind, error) {
 	return c, kind, err
 }
 
-// EncodeBody encodes a body as it is stored in the log. The encoding of nil is nil.
+// EncodeBody encodes a command's body as it is stored in the Raft log. It returns nil for a nil
+// body.
 func EncodeBody(body Body) []byte {
 	if body == nil {
 		return nil

@@ -93,7 +93,7 @@ func FuzzDecodeCommand(f *testing.F) {
 		}
 		if fast, library := (storedCommand{}), (storedCommand{}); readCommand(data[1:], &fast) {
 			if err := format.Decode(data[1:], &library); err != nil {
-				t.Fatalf("read what the library refuses: %v", err)
+				t.Fatalf("read what the library rejects: %v", err)
 			}
 			if !reflect.DeepEqual(fast, library) {
 				t.Fatalf("read\n%+v, the library\n%+v", fast, library)
@@ -119,7 +119,7 @@ func FuzzDecodeEntry(f *testing.F) {
 		}
 		var library Entry
 		if err := format.Decode(data[1:], &library); err != nil {
-			t.Fatalf("read what the library refuses: %v", err)
+			t.Fatalf("read what the library rejects: %v", err)
 		}
 		if !reflect.DeepEqual(got, library) {
 			t.Fatalf("read %+v, the library %+v", got, library)
@@ -203,7 +203,7 @@ func FuzzDecodeMeta(f *testing.F) {
 	})
 }
 
-func TestDecodersRefuse(t *testing.T) {
+func TestDecodersReject(t *testing.T) {
 	good := writeCommand(&commandSamples()[2])
 	entry := EncodeEntry(Entry{Time: 1, Records: [][]byte{good}})
 	deep := append([]byte{BodyFormat}, bytes.Repeat([]byte{0x91}, 100_000)...)

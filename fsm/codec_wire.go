@@ -5,14 +5,14 @@ import (
 	"math"
 )
 
-// Every node decodes every command, and reflection took half the time of Apply. Entry, Command and
-// ReadVersions therefore have hand-written codecs here. Tests compare their output byte for byte
-// with the msgpack library's. Unexpected input falls back to the library.
+// This file has hand-written msgpack codecs for Entry, Command and ReadVersions. Every node decodes
+// every command, and the reflection-based msgpack library would take half the time of Apply. Tests
+// compare the output byte for byte with the library's. Unexpected input falls back to the library.
 
 // wireReader reads msgpack. On unexpected input it sets ok to false and stops reading.
 type wireReader struct {
 	data []byte
-	text string // a copy of data that all decoded strings share; empty for large records
+	text string // copy of the input from which decoded strings are sliced; empty if the input is large
 	at   int
 	ok   bool
 }
@@ -81,7 +81,8 @@ func (r *wireReader) array() (n int, null bool) {
 	return int(length), false
 }
 
-// fields reads the header of a struct with n fields.
+// fields reads the array header of an encoded struct, and fails unless the struct has exactly n
+// fields.
 func (r *wireReader) fields(n int) {
 	if got, null := r.array(); null || got != n {
 		r.ok = false

@@ -8,22 +8,26 @@ const EntryFormat = 2
 // Entry is one Raft log entry: a batch of at most MaxRecords commands that commit together.
 type Entry struct {
 	Time    int64    // cluster time proposed by the leader, Unix milliseconds
-	Records [][]byte // encoded Commands; one that cannot be decoded does not affect the others
+	Records [][]byte // encoded Commands; if one is malformed, the others are still applied
 }
 
 // CommandFormat is the format of Command that this build writes.
 const CommandFormat = 2
 
-// Command is one record of an entry. The proposer supplies all random values and clock readings, so
-// that Apply is deterministic.
+// Command is one operation in a Raft entry. The node that proposes it supplies all random values
+// and clock readings, so that Apply is deterministic.
 type Command struct {
-	Principal   string   // "user/alice", "workload/train", "node/n1", "anonymous"
-	Request     [16]byte // UUIDv7 (RFC 9562) that identifies retries; zero disables deduplication
-	Fingerprint []byte   // keyed hash of the request; a mismatch on retry gives CodeRequestReused
-	Term        uint64   // if not 0, the only Raft term in which the command is accepted; fences deposed leaders
-	Reads       []Read   // objects that the decision depended on; if one has changed, the result is CodeSuperseded
-	Audits      []Audit  // audit records to write; for ReadVersions, one per reference, in order
-	Body        Body     // the operation; nil: only write the audit records
+	Principal string   // the caller, such as "user/alice", "workload/train", "node/n1" or "anonymous"
+	Request   [16]byte // request ID (UUIDv7, RFC 9562), used to detect retries; zero disables deduplication
+	// keyed hash of the request; a retry with a different hash fails with CodeRequestReused
+	Fingerprint []byte
+	// if not 0, the command is rejected in any other Raft term, which fences off a former leader
+	Term uint64
+	// objects read to build the command; if any has changed since, the result is CodeSuperseded
+	Reads []Read
+	// audit records to write; a ReadVersions command has one for each secret it reads, in order
+	Audits []Audit
+	Body   Body // the operation; if nil, the command only writes its audit records
 }
 
 // storedCommand is the wire form of a Command.
@@ -38,75 +42,83 @@ type storedCommand struct {
 	Body        []byte // encoded body, starting with its own format byte
 }
 
-// Read names an object that a decision depended on, and the index of its last change (0: it was
-// absent).
+// Read names an object that was read to build a command. Index is the Raft index of the object's
+// last change at that time, or 0 if the object did not exist.
 type Read struct {
-	Object string // key of the object; see object.go
+	Object string // database key of the object; see object.go
 	Index  uint64
 }
 
-// Decision is the proposer's authorization decision: Allowed, Denied or Failed.
+// Decision is the result of authorizing a request: Allowed, Denied or Failed.
 type Decision = auditlog.Decision
 
 // Authorization decisions.
 const (
 	Allowed Decision = 1
 	Denied  Decision = 2
-	Failed  Decision = 3 // the caller was not authenticated, or the request was rejected before a decision
+	Failed  Decision = 3 // authentication failed, or the request was rejected before it reached authorization
 )
 
-// Audit is the proposer's part of an audit record. Apply adds the number, time, version and
-// outcome.
+// Audit holds the fields of an audit record that the proposing node supplies. Apply adds the
+// record's number and time, the secret version and the command's outcome.
 type Audit struct {
-	Action     string // action name as used in policies, such as "reveal"
-	Resource   string // "vault/path", "user/alice", …
-	Decision   Decision
-	Policies   []string // policies that determined the decision
-	Detail     string   // human-readable, for example a new member's public key; never contains a secret
-	Count      uint32   // number of attempts that this record represents; 0 means 1
-	Generation uint32   // key generation of Private; 0: encrypted to the audit public key, or empty
-	Private    []byte   // private part: ciphertext of the client's address, claims, reason and request id
+	Action   string // action name as used in policies, such as "reveal"
+	Resource string // target of the action, such as "vault/path" or "user/alice"
+	Decision Decision
+	Policies []string // policies that determined the decision
+	Detail   string   // human-readable details, such as a new member's public key; never contains a secret
+	Count    uint32   // number of attempts that this record represents; 0 means 1
+	// generation of the key that encrypted Private; 0 if Private is empty or encrypted to the audit
+	// public key
+	Generation uint32
+	Private    []byte // encrypted part: the client's address, claims, reason and request ID
 }
 
 // Code is the result of applying a command.
 type Code = auditlog.Code
 
-// Result codes. The numbers are part of the audit format.
+// These are the result codes. Do not renumber them, because the numbers are stored in audit
+// records.
 const (
-	CodeOK            Code = 1
-	CodeSuperseded    Code = 2 // an object in the read set has changed; the proposer must decide again
+	CodeOK Code = 1
+	// an object in Command.Reads has changed; the command must be rebuilt and proposed again
+	CodeSuperseded    Code = 2
 	CodeRequestReused Code = 3 // the request ID was already used for a different request
 	// CodeRequestExpired means that the request ID is older than RequestRetention, so it is unknown
 	// whether the request took effect.
-	CodeRequestExpired       Code = 4
-	CodeNotFound             Code = 5
-	CodeExists               Code = 6
-	CodeConflict             Code = 7 // for SecretPut: CAS doesn't match; Result.Version is the current version
+	CodeRequestExpired Code = 4
+	CodeNotFound       Code = 5
+	CodeExists         Code = 6
+	// for SecretPut, the check-and-set version is wrong; Result.Version holds the current version
+	CodeConflict             Code = 7
 	CodeDeleted              Code = 8
 	CodeDestroyed            Code = 9
 	CodeExpired              Code = 10 // a token or one-time credential has expired
 	CodeUsed                 Code = 11 // a one-time credential was used before
 	CodeInvalid              Code = 12
 	CodeLastSecurityEngineer Code = 13
-	CodeKeyExhausted         Code = 14 // the vault's key must be rotated first (MaxWraps)
-	CodeSealed               Code = 15
-	CodeFenced               Code = 16 // the command was proposed in another Raft term
-	CodeClock                Code = 17 // the entry's time is too far ahead; ClockJump must come first
-	CodeDenied               Code = 18
-	CodeInitialized          Code = 19
-	CodeLimit                Code = 20
-	CodeRotating             Code = 21 // a rotation of the secret is in progress
-	CodeLevel                Code = 22 // the cluster's feature level, or a member's build, is too low
+	// the vault's key has reached its usage limit (MaxWraps) and must be rotated
+	CodeKeyExhausted Code = 14
+	CodeSealed       Code = 15
+	CodeFenced       Code = 16 // the command was proposed in another Raft term
+	// the entry's time is too far ahead of cluster time; a ClockJump is needed first
+	CodeClock       Code = 17
+	CodeDenied      Code = 18
+	CodeInitialized Code = 19
+	CodeLimit       Code = 20
+	CodeRotating    Code = 21 // a rotation of the secret is in progress
+	// the command needs a higher feature level than the cluster has or a member supports
+	CodeLevel Code = 22
 )
 
 // Result is the outcome of one command.
 type Result struct {
 	Code      Code
-	Index     uint64 // Raft index at which the command took effect; for a retry, the original index
-	Time      int64  // cluster time
+	Index     uint64 // Raft index at which the command took effect; for a retry, that of the first attempt
+	Time      int64  // cluster time at which the command was applied
 	Version   uint32 // secret version that was written; with CodeConflict, the current version
-	Audit     uint64 // number of the first audit record
+	Audit     uint64 // sequence number of the command's first audit record
 	Duplicate bool   // the command was a retry
-	Changed   string // with CodeSuperseded: the object that has changed
-	Value     any    // depends on the command, for example []VersionData for ReadVersions
+	Changed   string // if Code is CodeSuperseded, the key of the object that has changed
+	Value     any    // command-specific result, for example []VersionData for ReadVersions
 }

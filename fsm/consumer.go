@@ -9,7 +9,7 @@ import (
 // for consumers, so that the old value is retired only when it is no longer in use. A consumer
 // without a heartbeat within its TTL is stale, and rotations do not wait for it.
 //
-// On disk:
+// The database stores these keys:
 //
 //	consumer/ PRINCIPAL / ID                   consumer: what it uses
 //	using/ VAULT / PATH NUL PRINCIPAL / ID     marker: finds the consumers of a secret
@@ -22,17 +22,17 @@ import (
 // acknowledges, and one when it leaves. The leader batches the heartbeats of many consumers into
 // one record (ConsumerHeartbeats).
 
-// Use identifies a secret that a consumer uses. Version 0 means that the consumer has not received
-// a value yet.
+// Use identifies a version of a secret that a consumer (a running client process) uses. Version 0
+// means that the consumer has not received a value yet.
 type Use struct {
 	Vault, Path string
 	Version     uint32
 	Since       int64 // cluster time at which the consumer reported this version; set by Apply
 }
 
-// ConsumerPut registers a consumer of the command's principal, or replaces its list of secrets. ID
-// has at most MaxConsumerID bytes, TTL is between MinConsumerTTL and MaxConsumerTTL, and Uses has 1
-// to MaxUses elements.
+// ConsumerPut registers a consumer on behalf of the calling principal. If the consumer is already
+// registered, its list of secrets is replaced. ID has at most MaxConsumerID bytes, TTL is between
+// MinConsumerTTL and MaxConsumerTTL, and Uses has 1 to MaxUses elements.
 type ConsumerPut struct {
 	ID   string
 	TTL  int64 // milliseconds
@@ -45,13 +45,14 @@ type ConsumerAck struct {
 	Uses []Use
 }
 
-// ConsumerLeave removes a consumer of the command's principal.
+// ConsumerLeave unregisters one of the calling principal's consumers.
 type ConsumerLeave struct{ ID string }
 
 // ConsumerName identifies a consumer by principal and ID.
 type ConsumerName struct{ Principal, ID string }
 
-// ConsumerHeartbeats records up to MaxHeartbeats heartbeats. It skips consumers that have left.
+// ConsumerHeartbeats records a heartbeat for each of up to MaxHeartbeats consumers. It skips
+// consumers that are no longer registered.
 type ConsumerHeartbeats struct{ Consumers []ConsumerName }
 
 // Consumer describes one consumer's use of one secret. The consumer is stale once cluster time
@@ -59,7 +60,7 @@ type ConsumerHeartbeats struct{ Consumers []ConsumerName }
 type Consumer struct {
 	ID, Principal string
 	Vault, Path   string
-	Version       uint32 // secret version in use; 0: none yet
+	Version       uint32 // version of the secret in use; 0 if the consumer has not received one yet
 	Since         int64  // when the consumer began to use Version
 	Seen          int64  // time of the last heartbeat
 	Expires       int64
@@ -87,7 +88,7 @@ const (
 	keyConsumers   = "consumers"
 )
 
-// ObjConsumer returns the key of a consumer of a principal.
+// ObjConsumer returns the database key of the consumer with the given principal and ID.
 func ObjConsumer(principal, id string) string { return prefixConsumer + principal + "/" + id }
 
 func objConsumerCount(principal string) string { return keyConsumers + "/" + principal }
@@ -121,21 +122,22 @@ func (o *consumer) describeUse(u *Use) Consumer {
 	}
 }
 
-// Consumers lists the consumers of a secret, including stale ones, by principal and id.
+// Consumers lists the consumers of a secret, sorted by principal and ID. It includes stale
+// consumers, whose heartbeat has timed out.
 func (s *Store) Consumers(vault, path string) []Consumer {
 	list, _ := s.VaultConsumers(vault, path+"\x00", "", MaxConsumers)
 	return list
 }
 
 // VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, sorted by
-// path, principal and ID. It returns at most limit consumers, and a cursor for the next call's
-// after argument. The cursor is "" for the first call and after the last page.
+// path, principal and ID. It returns at most limit consumers, and a cursor to pass as the `after`
+// argument of the next call. The cursor is "" for the first call and after the last page.
 func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Consumer, next string) {
 	root, from := prefixUsing+vault+"/", ""
 	if after != "" {
 		from = root + after + "\x00"
 	}
-	var suffixes []string // index key suffixes: PATH NUL PRINCIPAL / ID
+	var suffixes []string // index keys without the vault's prefix, in the form PATH NUL PRINCIPAL / ID
 	for name := range s.scan(root+prefix, from) {
 		if len(suffixes) == limit {
 			next = suffixes[limit-1]
@@ -146,14 +148,16 @@ func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Co
 	for _, suffix := range suffixes {
 		path, id, _ := strings.Cut(suffix, "\x00")
 		c, _ := read[consumer](s, prefixConsumer+id)
-		if u := c.findUse(vault, path); u != nil { // nil if the consumer has left since the index was read
+		// nil if the consumer stopped using the secret after the index was read
+		if u := c.findUse(vault, path); u != nil {
 			out = append(out, c.describeUse(u))
 		}
 	}
 	return out, next
 }
 
-// Lagging lists the live consumers that use an older version of a secret.
+// Lagging lists the consumers that still use a version of the secret older than the given one. It
+// omits consumers whose heartbeat has timed out.
 func (s *Store) Lagging(vault, path string, version uint32) []Consumer {
 	now := s.Time()
 	return slices.DeleteFunc(s.Consumers(vault, path), func(c Consumer) bool {
@@ -187,7 +191,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 		}
 		head := find[Secret](t, ObjSecret(u.Vault, u.Path))
 		if head == nil || u.Version > head.Current {
-			// a consumer that claims a future version would never be waited for
+			// Reject a version that doesn't exist yet. Otherwise secret rotations would consider
+			// this consumer up to date, and would not wait for it to switch to the new value.
 			return nil, CodeNotFound
 		}
 		out[i] = Use{Vault: strings.Clone(u.Vault), Path: strings.Clone(u.Path), Version: u.Version, Since: t.time}
@@ -201,8 +206,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// preserveSince returns the consumer's previous Use of the secret if the version is unchanged, so
-// that Since is preserved. Otherwise it returns the new Use.
+// preserveSince keeps Use.Since from being reset when a consumer reports the same version again. It
+// returns the previous Use of the secret if that has the same version, and otherwise the new Use.
 func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -238,7 +243,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded returns a successful outcome with one audit record version per Use, in order.
+// usesRecorded returns a successful outcome that lists the secret version of each Use, in order,
+// for the audit records.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {
@@ -247,8 +253,9 @@ func usesRecorded(uses []Use) outcome {
 	return out
 }
 
-// countConsumer increments the consumer counts for a new consumer of a principal, or returns false
-// if a limit is reached. If the principal is at its limit, its stale consumers are deleted first.
+// countConsumer counts a new consumer toward the cluster-wide and per-principal limits. It returns
+// false if either limit is already reached. If the principal is at its limit, its stale consumers
+// are deleted first to make room.
 func (t *tx) countConsumer(principal string) bool {
 	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
 	if own >= MaxConsumersPerPrincipal {
@@ -378,7 +385,8 @@ func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	})
 }
 
-// checkConsumers checks the consumer counts and the index by secret.
+// checkConsumers checks that the stored consumer counts, and the index from secrets to consumers,
+// match the stored consumers.
 func (v *verifier) checkConsumers() {
 	counts := map[string]uint32{}
 	uses := 0

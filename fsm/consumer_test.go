@@ -151,7 +151,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("db", 2)}})
 	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1"})
 	if n := c.lagging("db", 3); n != 2 {
-		t.Errorf("refused acknowledgements moved a consumer: %d", n)
+		t.Errorf("rejected acknowledgements moved a consumer: %d", n)
 	}
 	c.ok("workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("other", 3)}})
 	if n := c.lagging("db", 3); n != 1 {
@@ -174,7 +174,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	}
 }
 
-func TestConsumersRefusals(t *testing.T) {
+func TestConsumersRejections(t *testing.T) {
 	c := newConsumers(t)
 	many := make([]Use, MaxUses+1)
 	for i := range many {

@@ -38,7 +38,7 @@ func TestRoutineEntriesDoNotWakeTheBackground(t *testing.T) {
 	}
 }
 
-func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
+func TestUnreadVersionsTakeNoMemory(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	before := s.CacheBytes()
 	for version := uint32(2); version < 3*fsm.MaxVersions; version++ {
@@ -52,8 +52,8 @@ func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 	}
 }
 
-// Apply checks a read set only once for consecutive reads. A write between two reads must force
-// another check.
+// If consecutive reads in one entry have the same read set, Apply checks that set only once. A
+// write between two reads must force another check.
 func TestChangeBetweenReadsOfOneEntryCounts(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	read := build.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db/password-0"})

@@ -2,7 +2,8 @@ package fsm
 
 import "encoding/hex"
 
-// SecretID is a credential with which a workload can log in once, or up to Uses times.
+// SecretID is a credential with which a workload can log in. It is valid for a single login, unless
+// the Uses field allows more.
 type SecretID struct {
 	Hash     []byte
 	Workload string
@@ -13,12 +14,15 @@ type SecretID struct {
 	UsedClient  []byte
 	UsedToken   []byte
 	Used        bool
-	Revocations uint64 // set by Apply: the revocation count of the workload's credentials
+	// Revocations is the value of the workload's revocation counter when the secret ID was created.
+	// Incrementing that counter revokes the secret ID. Apply sets this field.
+	Revocations uint64
 	Changed     uint64
 
-	// A multi-use secret ID leaves the Used* fields empty. Its tokens carry ClaimSecretID instead.
-	Uses   uint32 // maximum number of logins; 0: single use
-	Logins uint32 // set by Apply: logins so far
+	// The following fields are for a multi-use secret ID, which leaves UsedRequest, UsedClient and
+	// UsedToken empty. Instead, each token issued for it refers back to it with ClaimSecretID.
+	Uses   uint32 // maximum number of logins; 0 for a single-use secret ID
+	Logins uint32 // number of logins so far; set by Apply
 }
 
 // Spent reports whether the secret ID has no logins left.
@@ -29,15 +33,15 @@ func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeRetention
 
 func (o *SecretID) changed() uint64 { return o.Changed }
 
-// RetryUntil returns the cluster time until which a login with this secret ID can be retried for a
-// new token.
+// RetryUntil returns the cluster time until which the client can retry the login that used this
+// secret ID. A retry returns a new token.
 func (s SecretID) RetryUntil() int64 {
 	made, _ := requestTime(s.UsedRequest)
 	return min(s.Expires, made+millis(RequestRetention))
 }
 
-// Enrollment is a one-time credential with which a person creates their own user, with the listed
-// roles.
+// Enrollment is a one-time credential with which a new user creates their own account, with the
+// listed roles.
 type Enrollment struct {
 	Hash    []byte
 	Roles   []string
@@ -49,8 +53,9 @@ type Enrollment struct {
 
 func (o *Enrollment) changed() uint64 { return o.Changed }
 
-// Certificate is an issued client certificate. Its key can log in as Principal until Expires. It is
-// also the command that stores one.
+// Certificate describes an issued client certificate. Anyone who holds the certificate's private
+// key can log in as Principal until Expires. The type is also the command that stores a
+// certificate.
 type Certificate struct {
 	Principal string
 	Key       []byte // SHA-256 of the PKIX public key
@@ -58,19 +63,22 @@ type Certificate struct {
 	Expires   int64
 	MAC       []byte
 
-	Revocations uint64 // set by Apply: the revocation count of the principal's credentials
-	Changed     uint64 // set by Apply
+	// Revocations is the value of the principal's revocation counter when the certificate was
+	// created. Incrementing that counter revokes the certificate. Apply sets this field.
+	Revocations uint64
+	Changed     uint64 // Raft index of the last change; set by Apply
 }
 
 func (o *Certificate) changed() uint64 { return o.Changed }
 
-// SecretIDPut stores a secret id of a workload.
+// SecretIDPut is the command that stores a new SecretID.
 type SecretIDPut struct{ SecretID SecretID }
 
-// EnrollmentPut stores a one-time enrollment.
+// EnrollmentPut is the command that stores a new Enrollment.
 type EnrollmentPut struct{ Enrollment Enrollment }
 
-// Enroll redeems an enrollment: it creates the user with its roles and stores a token.
+// Enroll is the command that redeems an Enrollment. It creates the user, grants the roles and
+// stores the user's first login token.
 type Enroll struct {
 	Hash  []byte
 	User  User
@@ -80,16 +88,16 @@ type Enroll struct {
 
 // Origin records who created a credential, and when it was last used.
 type Origin struct {
-	By    string // principal that created the credential or set the password; empty: unknown
-	Epoch uint64 // Raft index of the creation; unchanged when a certificate is renewed
-	Used  int64  // cluster time of the last login with the credential; 0: none
+	By    string // principal that created the credential or set the password; empty if unknown
+	Epoch uint64 // Raft index at which the credential was created; renewing a certificate does not change it
+	Used  int64  // cluster time of the last login with the credential; 0 if it was never used
 }
 
 // CredentialRevoke revokes one credential and the tokens issued for it. Exactly one field is set.
 type CredentialRevoke struct {
-	SecretID    []byte // hash of the credential to revoke
+	SecretID    []byte // hash of the secret ID
 	Certificate []byte // hash of the certificate's public key
-	JoinToken   []byte // hash of the credential to revoke
+	JoinToken   []byte // hash of the join token
 }
 
 const (
@@ -99,16 +107,19 @@ const (
 
 func objOrigin(object string) string { return prefixOrigin + object }
 
-// ClaimCertificate is the only claim of a token issued for a client certificate. Its value is the
-// hex hash of the key, and the token's BindingEpoch is the certificate's Origin.Epoch. Revoking the
-// certificate revokes the token.
+// ClaimCertificate names the claim that links a token to the client certificate used to log in, so
+// that revoking the certificate revokes the token. Such a token has no other claim. The claim's
+// value is the hash of the certificate's key, in hex. The token's BindingEpoch is the certificate's
+// Origin.Epoch.
 const ClaimCertificate = "certificate"
 
-// ClaimSecretID is the only claim of a token issued for a multi-use secret ID. Its value is the hex
-// hash of the secret ID. Revoking the secret ID revokes the token.
+// ClaimSecretID names the claim that links a token to the multi-use secret ID used to log in, so
+// that revoking the secret ID revokes the token. Such a token has no other claim. The claim's value
+// is the hash of the secret ID, in hex.
 const ClaimSecretID = "secret-id"
 
-// secretIDValid reports whether the secret ID that a token was issued for still exists.
+// secretIDValid reports whether the multi-use secret ID that a token was issued for still exists.
+// It returns true for all other kinds of tokens.
 func secretIDValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
 		return true
@@ -116,13 +127,14 @@ func secretIDValid(f finder, t *Token) bool {
 	return f.lookup(ObjSecretID(nil)+t.Claims[0].Value) != nil
 }
 
-// ObjSecretID returns the key "secretid/HEX" of a secret id.
+// ObjSecretID returns the database key, "secretid/HEX", of the secret ID with the given hash.
 func ObjSecretID(hash []byte) string { return "secretid/" + hex.EncodeToString(hash) }
 
-// ObjEnrollment returns the key "enrolment/HEX" of a one-time enrollment.
+// ObjEnrollment returns the database key, "enrolment/HEX", of the enrollment with the given hash.
 func ObjEnrollment(hash []byte) string { return "enrolment/" + hex.EncodeToString(hash) }
 
-// ObjCertificate returns the key of a client certificate by the SHA-256 of its PKIX public key.
+// ObjCertificate returns the database key of a client certificate. The argument is the SHA-256 of
+// the certificate's PKIX public key.
 func ObjCertificate(key []byte) string { return prefixCertificate + hex.EncodeToString(key) }
 
 // MACDomain implements MACed.
@@ -150,8 +162,8 @@ func (c Certificate) MACBody() []byte {
 	return tuple(nil).text(c.Principal).bytes(c.Key).text(c.Serial).number(uint64(c.Expires))
 }
 
-// Origin returns who created the credential with the given key, and when it was last used. It is
-// zero if unknown.
+// Origin returns the creator and the last use of the credential with the given database key. It
+// returns the zero value if they are unknown.
 func (s *Store) Origin(object string) Origin {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -165,18 +177,19 @@ func originOf(f finder, object string) Origin {
 	return Origin{}
 }
 
-// SecretIDs lists all secret ids that were not revoked, including used ones.
+// SecretIDs lists all secret IDs that have not been revoked, including used ones.
 func (s *Store) SecretIDs() []SecretID { return listAlive[SecretID](s, ObjSecretID(nil)) }
 
 // Certificates lists all client certificates that were not revoked.
 func (s *Store) Certificates() []Certificate { return listAlive[Certificate](s, ObjCertificate(nil)) }
 
-// SecretID returns a one-time secret id, including a used one, unless it was revoked.
+// SecretID returns the secret ID with the given hash, even if it has been used. It returns false if
+// the secret ID does not exist or was revoked.
 func (s *Store) SecretID(hash []byte) (SecretID, bool) {
 	return readAlive[SecretID](s, ObjSecretID(hash))
 }
 
-// Enrollment returns a one-time enrollment, including a used one.
+// Enrollment returns the enrollment with the given hash, even if it has been used.
 func (s *Store) Enrollment(hash []byte) (Enrollment, bool) {
 	return read[Enrollment](s, ObjEnrollment(hash))
 }
@@ -231,7 +244,8 @@ func (t *tx) putEnrollment(e Enrollment) Code {
 	return CodeOK
 }
 
-// apply creates the user. A retry only replaces the token, because the user already exists.
+// apply creates the user. If the command is a retry, the user already exists, so apply only
+// replaces the token from the first attempt.
 func (b *Enroll) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {

@@ -131,7 +131,8 @@ func TestLoginRetry(t *testing.T) {
 		if oneTime {
 			w.want(fsm.CodeUsed, login("thief", "client", w.RequestID()))
 			w.want(fsm.CodeUsed, login("thief", "client", [16]byte{}))
-			// The secret ID recognizes the request ID even if another principal sends it.
+			// The secret ID remembers the request ID of its login, so the request is recognized
+			// even if it names another principal.
 			disguised := login("thief", "other", request)
 			disguised.Principal = "anonymous"
 			w.want(fsm.CodeUsed, disguised)
@@ -177,7 +178,7 @@ func TestEnrollment(t *testing.T) {
 	}
 	w.want(fsm.CodeInvalid, wrong)
 	if _, ok := w.s.User("alice"); ok {
-		t.Error("a refused enrollment made a user")
+		t.Error("a rejected enrollment made a user")
 	}
 	enroll := w.Enroll("alice", "t1")
 	w.want(fsm.CodeOK, enroll)
@@ -404,11 +405,11 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 	lives(map[string]bool{"b1": true, "b2": false, "t": true})
 	still := w.Read("user/bob", fsm.Ref{Vault: "ml", Path: "db"})
 	still.Reads = rest
-	w.want(fsm.CodeOK, still) // a read set with the kept token is still valid
-	w.ok(change("b2"))        // keeping a revoked token does not revive it
+	w.want(fsm.CodeOK, still) // a command that depends on the kept token still succeeds
+	w.ok(change("b2"))        // asking to keep a token that is already revoked does not revive it
 	lives(map[string]bool{"b1": false, "b2": false})
 	w.ok(w.login("user/bob", "b3"))
-	w.ok(change("t")) // naming another user's token keeps none of bob's
+	w.ok(change("t")) // asking to keep another user's token revokes all of bob's tokens
 	lives(map[string]bool{"b3": false, "t": true})
 }
 
@@ -472,27 +473,29 @@ func TestOriginOfCredentials(t *testing.T) {
 	}
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{SecretID: id}))
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{}))
-	w.later(3 * hour) // the final invariant check verifies that expired credentials leave no Origin
+	// let the credentials expire; the invariant check at the end of the test verifies that they
+	// leave no Origin behind
+	w.later(3 * hour)
 }
 
 // Key holders can approve break-glass access for a SecurityEngineer. The proposer verifies and
 // counts the shares; the state only stores the result.
-func TestAccessByOperators(t *testing.T) {
+func TestAccessByKeyHolders(t *testing.T) {
 	w := newFixture(t)
 	code := fsmtest.HashOf("code")
-	approvals := []fsm.AccessApproval{{Operator: 1, Deal: []byte("deal"), Code: code, At: w.Now()}}
+	approvals := []fsm.AccessApproval{{KeyHolder: 1, Deal: []byte("deal"), Code: code, At: w.Now()}}
 	w.ok(w.do(&fsm.AccessApprove{Approvals: approvals}))
 	if a, ok := w.s.Access(); !ok || len(a.Approvals) != 1 || a.Enrolled != 0 {
 		t.Errorf("%+v", a)
 	}
 	w.want(fsm.CodeInvalid, w.do(&fsm.AccessApprove{Approvals: make([]fsm.AccessApproval, 33)}))
-	enough := &fsm.AccessApprove{Operators: []uint32{1, 3}, Enrollment: fsm.Enrollment{
+	enough := &fsm.AccessApprove{KeyHolders: []uint32{1, 3}, Enrollment: fsm.Enrollment{
 		Hash: code, Roles: []string{fsm.RoleSecurityEngineer}, Expires: w.Now() + hour,
 	}}
 	w.ok(w.do(enough))
 	a, _ := w.s.Access()
 	if _, ok := w.s.Enrollment(code); !ok || len(a.Approvals) != 0 || a.Enrolled != w.s.Time() ||
-		len(a.Operators) != 2 {
+		len(a.KeyHolders) != 2 {
 		t.Errorf("%t %+v", ok, a)
 	}
 	w.want(fsm.CodeExists, w.do(enough))

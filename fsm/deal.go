@@ -3,18 +3,19 @@ package fsm
 import "slices"
 
 // Nodes unseal each other with Shamir shares of the root key. A deal is one set of such shares. To
-// reshare, the leader proposes a deal and sends each node its share. Once enough nodes have proven
-// that they hold theirs, it commits the deal, and the shares of older deals are destroyed.
+// replace the shares (a reshare), the leader proposes a new deal and sends each node its share.
+// Once enough nodes have proven that they hold their shares, the leader commits the deal, and the
+// shares of older deals are destroyed.
 
 // Deal is one set of Shamir shares of the root key, distributed among the nodes.
 type Deal struct {
-	Number         uint64 // set by Apply: Raft index of the proposal
-	Body           []byte // crypto/shares.Deal, encoded: public data by which nodes check their shares
+	Number         uint64 // Raft index of the DealPropose command; set by Apply
+	Body           []byte // encoded crypto/shares.Deal: the public data with which nodes verify their shares
 	Members        []string
 	Threshold      int
 	Root           []byte // root key, encrypted under the key that the shares reconstruct
 	RootGeneration uint32
-	Provers        []string // set by DealCommit: nodes that proved possession of their shares
+	Provers        []string // nodes that proved that they hold their shares; set by DealCommit
 	Changed        uint64
 }
 
@@ -35,17 +36,17 @@ type DealCommit struct {
 // DealAbort discards the pending deal (set of Shamir shares).
 type DealAbort struct{ Number uint64 }
 
-// DealRetire records that every node in Deal.Provers has seen the active set of shares, so older
-// shares can be destroyed.
+// DealRetire records that the active set of Shamir shares is known to every node in Deal.Provers,
+// so the shares of older sets can be destroyed.
 type DealRetire struct{ Number uint64 }
 
-// ShareRelease records that Holder sends its share to Node. Holder waits for this record before it
-// sends anything.
+// ShareRelease records that one node (Holder) is about to send its Shamir share to another node
+// (Node), which needs it to unseal. The share is sent only after this command is committed.
 type ShareRelease struct {
 	Deal   uint64
 	Holder string
 	Node   string
-	Nonce  []byte // random value by which the holder recognizes this record
+	Nonce  []byte // random value that lets the Holder node recognize this command once it is committed
 }
 
 const prefixDeal = "deal/"
@@ -162,7 +163,8 @@ func (b *ShareRelease) apply(t *tx) outcome {
 	return done()
 }
 
-// checkDeals checks that the share sets that Cluster refers to exist, and that no newer set does.
+// checkDeals checks that the active and pending Deal objects named in Cluster exist, and that there
+// is no newer Deal.
 func (v *verifier) checkDeals() {
 	cluster := find[Cluster](v, ObjCluster)
 	if cluster == nil {

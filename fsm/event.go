@@ -17,47 +17,48 @@ import (
 // On disk:
 //
 //	event/ be64(index) be32(ordinal)   Event
-//	events                             eventMark: how many there are, and the newest that was dropped
-//	epoch                              number of the history; a restore from a backup changes it, on all nodes to the same number
+//	events                             eventMark: the number of events, and the newest deleted event
+//	epoch                              the event history number; a restore changes it identically on all nodes
 //
-// The newest MaxEvents events are retained. A watcher must resynchronize if its cursor is older
-// than those, or belongs to another event history, as after a restore.
+// Only the newest MaxEvents events are retained. A watcher must resynchronize if its cursor points
+// to an older event, or was obtained before a restore from a backup.
 
 // EventKind is the type of an event. The numbers are part of the log format.
 type EventKind uint8
 
 // Kinds of events.
 const (
-	EventPut             EventKind = 1 // a new version is current
+	EventPut             EventKind = 1 // a new secret version became current
 	EventPromoted        EventKind = 2 // a pending version became current
-	EventRetired         EventKind = 3 // an old version is no longer valid on the target server
+	EventRetired         EventKind = 3 // an old secret version is no longer accepted by the external system
 	EventDeleted         EventKind = 4
 	EventUndeleted       EventKind = 5
 	EventDestroyed       EventKind = 6
-	EventRotation        EventKind = 7 // a rotation has entered another state
-	EventLeaseRevoked    EventKind = 8 // Path is the role of the lease
-	EventPipelineChanged EventKind = 9 // Path is the name of the pipeline
+	EventRotation        EventKind = 7 // the state of a secret rotation changed
+	EventLeaseRevoked    EventKind = 8 // Event.Path is the name of the lease's role
+	EventPipelineChanged EventKind = 9 // Event.Path is the name of the pipeline
 )
 
 // Event describes one change for watchers.
 type Event struct {
-	Index   uint64 // set by Apply: Raft index of the entry
-	Ordinal uint32 // set by Apply: position of the event within its Raft entry
+	Index   uint64 // Raft index of the entry that caused the event; set by Apply
+	Ordinal uint32 // position among the events of that Raft entry; set by Apply
 	Kind    EventKind
 	Vault   string
 	Path    string
 	Version uint32 // secret version; 0 if the event concerns no version
-	Time    int64  // set by Apply: cluster time
+	Time    int64  // cluster time in Unix milliseconds; set by Apply
 }
 
-// Cursor is a position in a history of events, just after the event with this index and ordinal.
+// Cursor is a position in the event stream, just after the event with this Index and Ordinal.
+// History identifies the stream, and changes when the cluster is restored from a backup.
 type Cursor struct {
 	History uint64
 	Index   uint64
 	Ordinal uint32
 }
 
-// Before reports whether a precedes b. Both must belong to the same history.
+// Before reports whether a precedes b. Both cursors must have the same History.
 func (a Cursor) Before(b Cursor) bool {
 	return a.Index < b.Index || a.Index == b.Index && a.Ordinal < b.Ordinal
 }
@@ -70,7 +71,7 @@ type eventMark struct {
 	Count        uint64
 	FloorIndex   uint64 // Raft index of the newest event that was deleted
 	FloorOrdinal uint32
-	LastIndex    uint64 // Raft index of the newest event; saves up-to-date watchers a database read
+	LastIndex    uint64 // Raft index of the newest event; lets up-to-date watchers skip a database read
 }
 
 const (
@@ -91,10 +92,10 @@ func (s *Store) EventsEnd() Cursor {
 
 func (s *Store) eventsEnd() Cursor { return Cursor{s.history, s.position.Index, math.MaxUint32} }
 
-// Events returns up to limit events after the given cursor, and the cursor for the next call. ok is
-// false if those events are no longer known: the cursor is older than the last MaxEvents events, or
-// belongs to another history. If the cursor is ahead of this node, Events returns no events and the
-// same cursor.
+// Events returns up to limit events after the given cursor, and the cursor for the next call. The
+// `ok` result is false if those events are no longer available: the cursor is older than the last
+// MaxEvents events, or belongs to another event history (as after a restore). If the cursor is
+// ahead of this node, Events returns no events and the same cursor.
 func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok bool) {
 	s.mu.RLock()
 	end := s.eventsEnd()
@@ -143,14 +144,15 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 	return events, end, true
 }
 
-// emit stages an event, which is stored only if the current record is accepted.
+// emit stages an event. The event is stored only if the command being applied succeeds.
 func (t *tx) emit(e Event) {
-	// Copy, so as not to keep the whole log record in memory.
+	// Copy the strings. They share memory with the Raft log record, and would keep all of it alive.
 	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path)
 	t.stagedEvents = append(t.stagedEvents, e)
 }
 
-// writeEvents adds the entry's events to the batch, and deletes the oldest events beyond MaxEvents.
+// writeEvents adds the events of the current Raft entry to the write batch. It deletes the oldest
+// events so that at most MaxEvents remain.
 func (t *tx) writeEvents() {
 	if len(t.events) == 0 {
 		return
@@ -167,7 +169,7 @@ func (t *tx) writeEvents() {
 	fresh := t.events
 	if mark.Count > MaxEvents {
 		t.dropEvents(&mark, mark.Count-MaxEvents)
-		if mark.Count > MaxEvents { // this entry alone emitted more than MaxEvents
+		if mark.Count > MaxEvents { // the current Raft entry alone emitted more than MaxEvents events
 			over := mark.Count - MaxEvents
 			last := fresh[over-1]
 			fresh = fresh[over:]
@@ -197,7 +199,7 @@ func (t *tx) dropEvents(mark *eventMark, n uint64) {
 	}
 }
 
-// checkEvents checks the number of events, and their keys.
+// checkEvents verifies the stored event count, and that each event is stored under the correct key.
 func (v *verifier) checkEvents() {
 	mark, _ := v.objects[keyEvents].(*eventMark)
 	if mark == nil {

@@ -34,8 +34,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 		t.Errorf("from the beginning: %q", all)
 	}
 	// A rejected record emits no event. The events of the other records keep their order.
-	refused := w.Put("ml", "db", 9)
-	if codes := w.apply(w.Put("ml", "db", 2), refused, w.Put("ml", "other", 1),
+	rejected := w.Put("ml", "db", 9)
+	if codes := w.apply(w.Put("ml", "db", 2), rejected, w.Put("ml", "other", 1),
 		w.remove("db", 1, 2)); codes[1].Code != fsm.CodeSuperseded {
 		t.Fatalf("%+v", codes)
 	}

@@ -6,18 +6,19 @@ import (
 	"strings"
 )
 
-// At the end of every entry, Apply deletes a bounded number of expired objects, oldest first. The
-// bound grows with the number of records, so that deletion keeps up with insertion. Expiry uses
-// cluster time, so all nodes delete the same objects at the same index.
+// sweepLimit returns how many expired objects Apply may delete after a Raft entry with the given
+// number of records. The limit grows with the number of records, so that deletion keeps up with
+// insertion. Objects are deleted oldest first. Expiry is based on the replicated cluster time, so
+// all nodes delete the same objects at the same Raft index.
 
 func sweepLimit(records int) int { return 64 + 2*records }
 
-// sweeps holds lower bounds at which the scans for expired objects start. They let Apply skip the
-// scan when nothing is due, and avoid iterating over tombstones. A bound may be too early but never
-// too late, so it affects only performance.
+// sweeps holds the start positions of the scans for expired objects. With these positions, Apply
+// can skip a scan when nothing has expired, and avoids iterating over the tombstones of deleted
+// keys. A position may be earlier than necessary, which only makes the scan slower.
 type sweeps struct {
-	expiry, requests int64  // milliseconds
-	lease            string // lower bound for keys under leasedue/
+	expiry, requests int64  // cluster times in Unix milliseconds
+	lease            string // database key at which the scan of "leasedue/" starts
 }
 
 func (s *sweeps) lower(due sweeps) {
@@ -30,10 +31,11 @@ func (t *tx) setExpiry(at int64, object string) {
 	t.due.expiry = min(t.due.expiry, at)
 }
 
-// clearExpiry cancels a setExpiry with the same arguments.
+// clearExpiry cancels the deletion that setExpiry scheduled with the same arguments.
 func (t *tx) clearExpiry(at int64, object string) { t.del(objExpiry(at, object)) }
 
-// sweep deletes up to limit expired objects, and up to limit expired request results.
+// sweep deletes up to limit expired objects. It also deletes up to limit expired results that were
+// stored to deduplicate retried requests.
 func (t *tx) sweep(limit int) {
 	if t.s.sweeps.expiry <= t.time {
 		t.s.sweeps.expiry = t.sweepKeys(prefixExpiry, t.s.sweeps.expiry, 8, t.time, limit, func(key string) {
@@ -62,9 +64,9 @@ func (t *tx) dropExpired(name string) {
 	}
 }
 
-// sweepKeys deletes up to limit committed keys whose time is not after the until argument, and
-// calls drop for each. A key starts with the prefix, followed by a big-endian time of the given
-// width in bytes. It returns a lower bound on the times of the remaining keys.
+// sweepKeys deletes up to limit committed keys whose time is at or before the `until` argument, and
+// calls drop for each. A key consists of the prefix, a big-endian time of the given width in bytes,
+// and a suffix. sweepKeys returns a lower bound on the times of the remaining keys.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {
@@ -77,7 +79,7 @@ func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit 
 		}
 		limit--
 		if o, touched := t.overlay[key]; touched && o == nil {
-			continue // the expiry was canceled earlier in this entry, for example by a token renewal
+			continue // an earlier command in this Raft entry, such as a token renewal, canceled the expiry
 		}
 		t.del(key)
 		drop(key)
@@ -111,7 +113,7 @@ func (v *verifier) checkExpiryIndex() {
 			expected[name] = o.Expires
 		case *consumer:
 			expected[name] = o.expires() + millis(ConsumerRetention)
-		case *SealedValueRevocation:
+		case *EncryptedVariableRevocation:
 			if o.Expires != 0 {
 				expected[name] = o.Expires
 			}

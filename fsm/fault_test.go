@@ -174,8 +174,9 @@ func faulty(
 	case stepErr = <-halted:
 	}
 	// If the fault hit one of Pebble's goroutines, the step keeps running although a real process
-	// would have exited. Clone the log before the disk, so that the log cannot be truncated for a
-	// snapshot that the disk clone lacks.
+	// would have exited. It could still take a snapshot and truncate the log. So clone the log
+	// before the disk. In the other order, the clones could lack both the snapshot and the
+	// truncated entries.
 	log := cloneLog(t, r.log)
 	hit := fs.disarm()
 	if hit == "" {

@@ -17,8 +17,8 @@ import (
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
 
-// goldenText maps a string field to its sample value in the golden file. The default is the field's
-// name, so a renamed field needs an entry here.
+// goldenText overrides the sample value of a string field in the golden file. The default sample
+// value is the field's name, so a renamed field needs an entry here with its old name.
 var goldenText = map[string]string{"RPID": "Site"}
 
 // fill recursively sets every field of v to a nonzero value that differs from the neighboring
@@ -104,14 +104,14 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjVault("x"), ObjSecret("v", "p"), "version/x", "data/x", ObjKey("mac"), "keygen/x", ObjMember("x"), "deal/x",
 		"checkpoint/x", "request/x",
 		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"),
-		ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
+		ObjEncryptedVariableRevocation("v", "p", nil), "event/x", keyEvents,
 		"consumer/x", keyConsumers, objRecipients("v", "p"), objExposure("v", "p"),
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil), ObjSSO, ObjSSOAccount("x"), objSSOSubject("i", "s"),
 		ObjIDProvider, ObjIDAudiences("v", "p"),
 		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,
-		ObjKeyRotation("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
+		ObjKeyRotation("root"), ObjKeyHoldersNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
 		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess,
 	} {
@@ -140,12 +140,12 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		*filled(&Cluster{}), *filled(&Member{}), *filled(&Vault{}), *filled(&User{}), *filled(&Workload{}),
 		*filled(&RoleBinding{}), *filled(&Token{}), *filled(&SecretID{}), *filled(&Enrollment{}), *filled(&Policy{}),
 		*filled(&JoinToken{}), *filled(&Certificate{}),
-		*filled(&Pipeline{}), *filled(&PipelineUser{}), *filled(&SealedValueRevocation{}),
+		*filled(&Pipeline{}), *filled(&PipelineUser{}), *filled(&EncryptedVariableRevocation{}),
 		*filled(&Issuer{}), *filled(&ClaimBinding{}), *filled(&SSOProvider{}), *filled(&SSOAccount{}),
 		*filled(&IDProvider{}), *filled(&IDAudiences{}),
 		*filled(&LeaseRole{}), *filled(&Lease{}),
 		*filled(&Rotation{}),
-		*filled(&OperatorSet{}), *filled(&Membership{}), *filled(&Access{}),
+		*filled(&KeyHolderSet{}), *filled(&Membership{}), *filled(&Access{}),
 	} {
 		add("mac/"+strings.ReplaceAll(r.MACDomain(), "/", "-"), r.MACBody(), nil, nil)
 	}
@@ -225,14 +225,14 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Enrollment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed",
 		"Certificate": "MAC Revocations Changed",
 		"Pipeline":    "Created MAC Changed", "PipelineUser": "MAC Changed",
-		"SealedValueRevocation": "Created MAC Changed",
-		"Issuer":                "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed",
+		"EncryptedVariableRevocation": "Created MAC Changed",
+		"Issuer":                      "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed",
 		"SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
 		"IDProvider": "MAC Changed", "IDAudiences": "MAC Changed",
 		"LeaseRole": "MAC Created Changed",
 		"Lease":     "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
-		"Upstream":  "MAC Changed", "OperatorSet": "Confirmed Proposed MAC Changed",
-		"Access": "MAC Enrolled Operators Changed",
+		"Upstream":  "MAC Changed", "KeyHolderSet": "Confirmed Proposed MAC Changed",
+		"Access": "MAC Enrolled KeyHolders Changed",
 		"Sink":   "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed",
 		"SinkConfirm": "MAC",
 		"Rotation":    "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
@@ -241,11 +241,11 @@ func TestMACCoversWhatGrants(t *testing.T) {
 	for _, r := range []MACed{
 		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrollment{}, Policy{},
 		JoinToken{}, Certificate{},
-		Pipeline{}, PipelineUser{}, SealedValueRevocation{},
+		Pipeline{}, PipelineUser{}, EncryptedVariableRevocation{},
 		LeaseRole{}, Lease{}, Upstream{},
 		Issuer{}, ClaimBinding{}, SSOProvider{}, SSOAccount{}, IDProvider{}, IDAudiences{},
 		Rotation{},
-		OperatorSet{}, Access{},
+		KeyHolderSet{}, Access{},
 		Sink{}, Retention{}, SinkChange{}, SinkConfirm{},
 	} {
 		if domains[r.MACDomain()] {

@@ -8,8 +8,8 @@ import (
 // User is the identity of a person.
 type User struct {
 	Name string
-	// Argon2id (RFC 9106) PHC string, encrypted under the keyring's key "password"; empty: no
-	// password login
+	// Password is the Argon2id (RFC 9106) hash in PHC string format, encrypted under the keyring
+	// key named "password". It is empty if the user cannot log in with a password.
 	Password   []byte
 	Generation uint32 // generation of the key that encrypts Password
 	Disabled   bool
@@ -36,28 +36,30 @@ type UserPut struct {
 	User         User
 	Update       bool
 	RevokeTokens bool   // revokes the user's tokens
-	Keep         []byte // with RevokeTokens: hash of the one token that is not revoked
+	Keep         []byte // hash of one token that is exempt from RevokeTokens
 }
 
 // WorkloadPut creates a workload.
 type WorkloadPut struct{ Workload Workload }
 
-// PrincipalDisable disables a user or workload and revokes all its tokens, certificates and secret
-// ids.
+// PrincipalDisable disables or re-enables a user or workload. Disabling revokes all of its tokens,
+// certificates and secret IDs.
 type PrincipalDisable struct {
 	Principal string
 	Disabled  bool
 	MAC       []byte // MAC of the updated user or workload
 }
 
-// ObjUser returns the key "user/NAME" of a user. It is also the name of the principal.
+// ObjUser returns the database key of a user, "user/NAME". The same string is the user's principal
+// name.
 func ObjUser(name string) string { return "user/" + name }
 
-// ObjWorkload returns the key "workload/NAME" of a workload. It is also the name of the principal.
+// ObjWorkload returns the database key of a workload, "workload/NAME". The same string is the
+// workload's principal name.
 func ObjWorkload(name string) string { return "workload/" + name }
 
-// isIdentity reports whether name is a well-formed user or workload principal. Node principals are
-// not identities.
+// isIdentity reports whether name is a well-formed "user/NAME" or "workload/NAME". It returns false
+// for cluster nodes.
 func isIdentity(name string) bool {
 	return isPrincipal(name) && (strings.HasPrefix(name, "user/") || strings.HasPrefix(name, "workload/"))
 }
@@ -78,13 +80,13 @@ func (Workload) MACDomain() string { return "hizo/mac/workload/1" }
 // MACBody implements MACed. It covers every field that authorizes a login.
 func (w Workload) MACBody() []byte { return tuple(nil).text(w.Name).flag(w.Disabled) }
 
-// User returns a user.
+// User returns the named user, and whether it exists.
 func (s *Store) User(name string) (User, bool) { return read[User](s, ObjUser(name)) }
 
-// Users lists all users by name.
+// Users returns all users, sorted by name.
 func (s *Store) Users() []User { return list[User](s, ObjUser("")) }
 
-// Workload returns a workload.
+// Workload returns the named workload, and whether it exists.
 func (s *Store) Workload(name string) (Workload, bool) { return read[Workload](s, ObjWorkload(name)) }
 
 // enabled returns CodeOK for an enabled user or workload, CodeDenied for a disabled one, and
@@ -121,8 +123,8 @@ func (b *UserPut) apply(t *tx) outcome {
 	case b.Update && have == nil:
 		return reject(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
-		// Only PrincipalDisable may change Disabled, because it also revokes tokens and protects
-		// the last SecurityEngineer.
+		// Only the PrincipalDisable command may change Disabled, because only that command revokes
+		// the user's credentials and protects the last SecurityEngineer from being disabled.
 		return reject(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created

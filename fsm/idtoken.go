@@ -5,11 +5,11 @@ import "slices"
 // The cluster issues OIDC ID tokens to jobs. The state holds the signing keys and the allowed
 // audiences. Issued tokens are audited but not stored.
 
-// IDProvider configures the cluster as an OpenID Connect provider. As a command, it replaces the
-// previous configuration.
+// IDProvider configures the cluster as an OpenID Connect provider. When applied as a command, it
+// replaces the previous configuration.
 type IDProvider struct {
 	URL       string  // issuer URL (the iss claim)
-	Publisher string  // the workload that may publish the keys, or empty
+	Publisher string  // workload that may call PublishIDKeys, or empty
 	Keys      []IDKey // oldest first
 	MAC       []byte
 	Changed   uint64
@@ -19,17 +19,17 @@ type IDProvider struct {
 type IDKey struct {
 	ID         string // key ID (kid)
 	Public     []byte // public key in PKCS #1 form
-	Private    []byte // private key in PKCS #1 form, encrypted under the audit key
+	Private    []byte // private key in PKCS #1 form, encrypted under the cluster's audit key
 	Generation uint32 // generation of the audit key that encrypts Private
-	SignsFrom  int64  // when the key starts signing, in Unix milliseconds; 0: not published yet
+	SignsFrom  int64  // when the key starts signing, in Unix milliseconds; 0 until the key is published
 }
 
 // IDProviderDelete removes the OIDC provider configuration and its keys. The pipelines' audiences
 // are kept.
 type IDProviderDelete struct{}
 
-// IDAudiences lists the audiences for which a pipeline's runs may obtain ID tokens. As a command,
-// it replaces the previous list.
+// IDAudiences lists the audiences (aud claims) for which runs of a pipeline may obtain ID tokens.
+// When applied as a command, it replaces the previous list.
 type IDAudiences struct {
 	Vault, Pipeline string
 	Audiences       []IDAudience
@@ -49,10 +49,11 @@ const (
 	MaxIDAudiences = 32 // maximum per pipeline
 )
 
-// ObjIDProvider is the key of the singleton IDProvider.
+// ObjIDProvider is the database key of the cluster's only IDProvider.
 const ObjIDProvider = "idprovider"
 
-// ObjIDAudiences returns the key "idaudiences/VAULT/PIPELINE" of the audiences of a pipeline.
+// ObjIDAudiences returns the database key of a pipeline's IDAudiences,
+// "idaudiences/VAULT/PIPELINE".
 func ObjIDAudiences(vault, pipeline string) string { return "idaudiences/" + vault + "/" + pipeline }
 
 // IDProvider returns the cluster's OIDC provider configuration. The caller may modify the Keys
@@ -64,8 +65,8 @@ func (s *Store) IDProvider() (IDProvider, bool) {
 }
 
 // IDAudiences returns the ID token audiences of a pipeline. The caller may modify the list. The
-// result carries the requested vault and pipeline names rather than the stored ones, so an object
-// copied from another pipeline fails MAC verification.
+// Vault and Pipeline fields of the result are set from the arguments, not from the stored object.
+// That way, an object that was copied on disk from another pipeline fails MAC verification.
 func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
 	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)

@@ -3,14 +3,14 @@ package fsm
 import "encoding/hex"
 
 // A machine can log in with an assertion: a token or certificate from a trusted identity provider,
-// called an issuer. A claim binding maps the assertion's claims to a workload. The resulting token
-// carries selected claims (Token.Claims).
+// called an issuer. A claim binding maps the assertion's claims to a workload. The Hizo token that
+// the login returns carries selected claims (Token.Claims).
 //
-// The proposer verifies assertions, because that requires keys and sometimes the network. Apply
-// checks what depends on log order: that the issuer and the binding are unchanged, and that a
-// single-use assertion is used only once.
+// The node that proposes the login verifies the assertion, because verification requires keys and
+// sometimes the network. Apply checks only what depends on Raft log order: that the issuer and the
+// binding are unchanged, and that a single-use assertion is used only once.
 
-// Limits of workload identity.
+// Limits for logins through external identity providers.
 const (
 	MaxIssuers       = 64
 	MaxClaimBindings = 2048
@@ -19,69 +19,77 @@ const (
 
 // Kinds of issuers.
 const (
-	IssuerOIDC   = "oidc"   // signs JWTs; URL is their iss
-	IssuerSPIFFE = "spiffe" // signs X.509-SVIDs and JWT-SVIDs; URL is its trust domain, "spiffe://example.org"
+	IssuerOIDC = "oidc" // signs JWTs; Issuer.URL is their iss claim
+	// signs X.509-SVIDs and JWT-SVIDs; Issuer.URL is the trust domain, such as
+	// "spiffe://example.org"
+	IssuerSPIFFE = "spiffe"
 )
 
-// Issuer is an identity provider for machines that the cluster trusts. The keys of an OIDC issuer
-// come from Keys, from KeysURL or, when both are empty, from its discovery document.
+// Issuer is an external identity provider that the cluster trusts to authenticate machines. The
+// public keys of an OIDC issuer come from the Keys or KeysURL field. If both are empty, the keys
+// come from the issuer's discovery document.
 type Issuer struct {
 	Name       string
 	Kind       string
 	URL        string
 	Audiences  []string // accepted audiences; an assertion must name one of them
 	Algorithms []string // allowed signature algorithms, by JWS name (RFC 7518, section 3.1)
-	Keys       []byte   // JWKS (RFC 7517, section 5); for SPIFFE a trust bundle
+	Keys       []byte   // a JWKS (RFC 7517, section 5), or the trust bundle of a SPIFFE issuer
 	KeysURL    string
-	CA         []byte // PEM certificates that verify TLS to the issuer; empty: the system's roots
-	Local      bool   // the issuer may have a loopback or link-local address
-	Once       bool   // each assertion is good for one login
-	MaxAge     int64  // maximum age of an assertion since its iat claim, in ms
-	By         string
-	Created    int64
-	MAC        []byte
+	// PEM CA certificates for TLS connections to the issuer; if empty, system roots are used
+	CA      []byte
+	Local   bool  // allows connections to an issuer at a loopback or link-local address
+	Once    bool  // each assertion can be used for only one login
+	MaxAge  int64 // maximum age of an assertion since its iat claim, in ms
+	By      string
+	Created int64
+	MAC     []byte
 
-	Epoch   uint64 // set by Apply: Raft index; tokens with another IssuerEpoch are invalid
+	// a Raft index, set by Apply; a token is valid only while its IssuerEpoch equals this value
+	Epoch   uint64
 	Changed uint64
 }
 
-// ClaimBinding maps assertions from an issuer to a workload. They must satisfy every claim in
-// Match, and Condition.
+// ClaimBinding determines which assertions (tokens or certificates) from an issuer may log in as a
+// workload. An assertion must have every claim in Match, and must satisfy Condition.
 type ClaimBinding struct {
 	Name      string
 	Issuer    string
 	Workload  string
 	Match     []Claim  // required claims, compared exactly; sorted by name
 	Condition string   // Cedar expression, or empty
-	Carry     []string // names of the claims that are copied to the token
+	Carry     []string // names of the claims that are copied to the Hizo token at login
 	MaxTTL    int64    // maximum token lifetime in ms, including renewals
 	By        string
 	Created   int64
 	MAC       []byte
 
-	Epoch   uint64 // set by Apply; see Issuer.Epoch
+	// a Raft index, set by Apply; a token is valid only while its BindingEpoch equals this value
+	Epoch   uint64
 	Changed uint64
 }
 
 // Claim is one claim of an assertion, as text.
 type Claim struct{ Name, Value string }
 
-// IssuerPut creates or updates an issuer. RevokeTokens revokes the tokens of all logins through it.
+// IssuerPut creates or updates an issuer. If RevokeTokens is set, all tokens obtained by logging in
+// through the issuer are revoked.
 type IssuerPut struct {
 	Issuer       Issuer
 	RevokeTokens bool
 }
 
-// IssuerDelete removes an issuer, and revokes the tokens of all logins through it.
+// IssuerDelete removes an issuer, and revokes all tokens obtained by logging in through it.
 type IssuerDelete struct{ Name string }
 
-// ClaimBindingPut creates or updates a binding.
+// ClaimBindingPut creates or updates a claim binding.
 type ClaimBindingPut struct{ Binding ClaimBinding }
 
-// ClaimBindingDelete removes a binding, and revokes the tokens of all logins through it.
+// ClaimBindingDelete removes a claim binding, and revokes all tokens obtained by logging in through
+// it.
 type ClaimBindingDelete struct{ Name string }
 
-// assertion records that a single-use assertion has been used.
+// assertion records that a single-use token from an identity provider has been used to log in.
 type assertion struct {
 	Request [16]byte // request ID of the login, to recognize retries
 	Client  []byte
@@ -90,19 +98,21 @@ type assertion struct {
 	Changed uint64
 }
 
-// Keys of the objects that change whenever any issuer, or any claim binding, changes.
+// Database keys for detecting changes. The object at ObjIssuers changes whenever any issuer
+// changes. ObjClaimBindings does the same for claim bindings.
 const (
 	ObjIssuers       = "issuers"
 	ObjClaimBindings = "claimbindings"
 )
 
-// ObjIssuer returns the key "issuer/NAME" of an issuer.
+// ObjIssuer returns the database key of an issuer, "issuer/NAME".
 func ObjIssuer(name string) string { return "issuer/" + name }
 
-// ObjClaimBinding returns the key "claimbinding/NAME" of a binding of claims to a workload.
+// ObjClaimBinding returns the database key of a claim binding, "claimbinding/NAME".
 func ObjClaimBinding(name string) string { return "claimbinding/" + name }
 
-// ObjAssertion returns the key "assertion/HEX" of an assertion.
+// ObjAssertion returns the database key "assertion/HEX", which marks the single-use assertion with
+// this hash as used.
 func ObjAssertion(hash []byte) string { return "assertion/" + hex.EncodeToString(hash) }
 
 // AssertionUsed reports whether the single-use assertion with this hash has been used.
@@ -111,18 +121,18 @@ func (s *Store) AssertionUsed(hash []byte) bool {
 	return used
 }
 
-// Issuer returns an issuer.
+// Issuer returns the named issuer, and whether it exists.
 func (s *Store) Issuer(name string) (Issuer, bool) { return read[Issuer](s, ObjIssuer(name)) }
 
-// Issuers lists all issuers by name.
+// Issuers returns all issuers, sorted by name.
 func (s *Store) Issuers() []Issuer { return list[Issuer](s, ObjIssuer("")) }
 
-// ClaimBinding returns a binding of claims to a workload.
+// ClaimBinding returns the named claim binding, and whether it exists.
 func (s *Store) ClaimBinding(name string) (ClaimBinding, bool) {
 	return read[ClaimBinding](s, ObjClaimBinding(name))
 }
 
-// ClaimBindings lists all bindings of claims by name.
+// ClaimBindings returns all claim bindings, sorted by name.
 func (s *Store) ClaimBindings() []ClaimBinding { return list[ClaimBinding](s, ObjClaimBinding("")) }
 
 func (o *Issuer) changed() uint64       { return o.Changed }
@@ -142,7 +152,8 @@ func (i Issuer) MACBody() []byte {
 // MACDomain implements MACed.
 func (ClaimBinding) MACDomain() string { return "hizo/mac/claimbinding/1" }
 
-// MACBody implements MACed. It covers every field that affects the mapping.
+// MACBody implements MACed. It covers every field that affects who can log in through the binding,
+// and which token they get.
 func (b ClaimBinding) MACBody() []byte {
 	return tuple(nil).text(b.Name).text(b.Issuer).text(b.Workload).claims(b.Match).text(b.Condition).
 		texts(b.Carry).number(uint64(b.MaxTTL)).text(b.By)
@@ -158,7 +169,8 @@ func (b *IssuerPut) apply(t *tx) outcome {
 	issuers := all[Issuer](t, ObjIssuer(""))
 	for _, other := range issuers {
 		if other.Name != i.Name && other.URL == i.URL {
-			return reject(CodeExists) // two issuers with one URL would make it ambiguous whose keys apply
+			// URLs must be unique, because the URL selects the keys that verify a login
+			return reject(CodeExists)
 		}
 	}
 	if have == nil && len(issuers) >= MaxIssuers {
@@ -208,8 +220,9 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingValid reports whether a token's issuer and claim binding still exist with the same epochs.
-// It does not detect changed conditions; the proposer checks those by evaluating the claims.
+// bindingValid reports whether the issuer and claim binding that a token came from still exist,
+// with the same Epoch values as at login. It does not detect changes to the binding's conditions.
+// The node that handles a request checks the conditions, by evaluating the token's claims again.
 func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
@@ -266,8 +279,9 @@ func (t *tx) checkFederated(b *Login) outcome {
 	return out
 }
 
-// historyLostUntil returns the cluster time up to which records of used assertions may have been
-// lost. Both a restore from a backup and a recovery lose the end of the log.
+// historyLostUntil returns the cluster time of the most recent restore from a backup or cluster
+// recovery. Both operations lose the end of the Raft log, so a single-use assertion may have been
+// used before that time without leaving a record.
 func (t *tx) historyLostUntil() (until int64) {
 	if c := t.cluster(); c != nil && len(c.Restored) > 0 {
 		until = c.Restored[len(c.Restored)-1].Time

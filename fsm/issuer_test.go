@@ -113,8 +113,8 @@ func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	}
 }
 
-// Apply does not revoke tokens when an issuer's keys or a binding's conditions change. The proposer
-// rechecks the tokens' claims instead.
+// Apply does not revoke tokens when an issuer's keys or a binding's conditions change. Instead, the
+// proposer checks each token's claims again.
 func TestFederatedLoginOutlivesChanges(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Federated(w.s, "b", "one", "jwt"))
@@ -155,7 +155,9 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	late.Body = b
 	w.want(fsm.CodeExpired, late)
 	w.later(600_001)
-	w.ok(w.Federated(w.s, "b", "seven", "jwt")) // only the proposer's check of exp would stop this replay
+	// the state machine has forgotten the assertion, so only the proposer's check of the exp claim
+	// would stop this replay
+	w.ok(w.Federated(w.s, "b", "seven", "jwt"))
 }
 
 func TestIssuersAndBindings(t *testing.T) {
@@ -185,7 +187,7 @@ func TestIssuersAndBindings(t *testing.T) {
 
 // A restore or a recovery loses the end of the log. An assertion issued before then may already
 // have been used, so it is rejected.
-func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
+func TestAssertionFromBeforeARestoreIsRejected(t *testing.T) {
 	hold := func(t *testing.T, s *fsm.Store, w *fixture, until int64) {
 		t.Helper()
 		for _, test := range []struct {
@@ -221,7 +223,7 @@ func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 
 	w = federated(t, func(i *fsm.Issuer) { i.Once = true })
 	w.ok(w.Command("node/n1", "recover", "cluster", &fsm.Recovered{
-		ID: [16]byte{9}, Node: "n1", By: "alice", Reason: "fire", At: w.Now() + 30_000, GivenUp: []string{"n3"},
+		ID: [16]byte{9}, Node: "n1", By: "alice", Reason: "fire", At: w.Now() + 30_000, Abandoned: []string{"n3"},
 	}))
 	hold(t, w.s, w, w.Now()+30_000)
 }

@@ -2,9 +2,10 @@ package fsm
 
 import "strings"
 
-// The keyring holds all cluster keys below the root key. A key has a purpose, such as "mac" or
-// "vault/ml", and generations: each rotation adds one. New data is encrypted under the newest
-// generation, and older ones are retained while data needs them.
+// The keyring holds all cluster keys that are encrypted under the root key. Each key is named by
+// its purpose, such as "mac" or "vault/ml". Each rotation adds a new generation of the key. New
+// data is encrypted under the newest generation, and older generations are retained while data
+// needs them.
 
 // WrappedKey is one generation of a key, encrypted under the root key.
 type WrappedKey struct {
@@ -13,9 +14,9 @@ type WrappedKey struct {
 	RootGeneration uint32 // generation of the root key that encrypts this key
 	Ciphertext     []byte
 	Created        int64
-	Wraps          uint64 // total number of data keys ever wrapped; at most MaxWraps
-	Live           uint64 // number of data keys currently wrapped by this key
-	Retired        bool   // always false; a retired generation is deleted
+	Wraps          uint64 // number of per-secret data keys that this key has ever encrypted; at most MaxWraps
+	Live           uint64 // number of stored data keys that are currently encrypted under this key
+	Retired        bool   // always false, because retiring a generation deletes it
 	Changed        uint64
 }
 
@@ -30,18 +31,19 @@ type keyHead struct {
 
 func (o *keyHead) changed() uint64 { return o.Changed }
 
-// Purposes of the two keys whose newest generation is also recorded in Cluster.
+// Names (purposes) of the MAC key and the audit key. The Cluster object also records the newest
+// generation of these two keys.
 const (
 	PurposeMAC   = "mac"
 	PurposeAudit = "audit"
 )
 
-// KeyAdd adds the next generation of a key. For a vault's key, new values are encrypted under it
-// from then on.
+// KeyAdd adds the next generation of a key. If the key belongs to a vault, new secret values in
+// that vault use the new generation.
 type KeyAdd struct{ Key WrappedKey }
 
-// ObjKey returns the database key "key/PURPOSE" of the object that changes when an encryption key
-// is rotated.
+// ObjKey returns the database key "key/PURPOSE". The object stored there changes whenever the
+// encryption key with that purpose is rotated.
 func ObjKey(purpose string) string { return "key/" + purpose }
 
 const prefixKeyGen = "keygen/"
@@ -55,13 +57,13 @@ func (s *Store) Key(purpose string, generation uint32) (WrappedKey, bool) {
 	return read[WrappedKey](s, objKeyGen(purpose, generation))
 }
 
-// KeyGeneration returns the newest generation of a key, 0 if there is no such key.
+// KeyGeneration returns the newest generation of a key, or 0 if there is no such key.
 func (s *Store) KeyGeneration(purpose string) uint32 {
 	head, _ := read[keyHead](s, ObjKey(purpose))
 	return head.Current
 }
 
-// Keys lists all generations of all keys, by purpose and generation.
+// Keys returns all generations of all keys, sorted by purpose and generation.
 func (s *Store) Keys() []WrappedKey { return list[WrappedKey](s, prefixKeyGen) }
 
 func (b *KeyAdd) apply(t *tx) outcome {
@@ -110,8 +112,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// updateKeyCounts updates the usage counters of a key generation. It leaves Changed as it is,
-// because the key itself has not changed.
+// updateKeyCounts updates the usage counters of a key generation. It does not update the Changed
+// field, because the key material stays the same.
 func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {
@@ -121,8 +123,8 @@ func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*Wra
 	}
 }
 
-// checkKeys checks that all data keys are counted and can be unwrapped, and that the newest
-// generation of each key exists.
+// checkKeys verifies that each data key is wrapped by an existing key generation, and is included
+// in that generation's Live count. It also verifies that the newest generation of each key exists.
 func (v *verifier) checkKeys() {
 	live := make(map[string]uint64)
 	for name, o := range v.objects {

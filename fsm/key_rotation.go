@@ -8,34 +8,35 @@ import (
 	"strings"
 )
 
-// Names of the keys that the cluster rotates on a schedule or on demand. Users type them, and they
-// appear in audit records. The key of a single vault is "vault/NAME".
+// Names of the keys that the cluster rotates on a schedule or on demand. Users enter these names in
+// commands, and the names appear in audit records. The key of a single vault is named "vault/NAME".
 const (
-	KeyRoot           = "root"
-	KeyNodeShares     = "node-shares"
-	KeyOperatorShares = "operator-shares"
-	KeyCertificates   = "certificates" // that nodes present to clients
-	KeyVaults         = "vaults"       // the keys of all vaults
+	KeyRoot            = "root"
+	KeyNodeShares      = "node-shares"
+	KeyKeyHolderShares = "key-holder-shares"
+	KeyCertificates    = "certificates" // the TLS certificates that nodes present to clients
+	KeyVaults          = "vaults"       // the keys of all vaults
 )
 
-// KeyRotation holds the schedule and the state of a key rotation. It has no MAC because it grants
-// nothing: editing it on a disk can only make the rotation happen too often or too late.
+// KeyRotation holds the schedule and the state of a key rotation. It is not protected by a MAC,
+// because it grants no access. An attacker who edits it on disk can only make the rotation happen
+// too often or too late.
 type KeyRotation struct {
 	Name    string
-	Every   int64 // interval in ms; without Every and Cron, keys are rotated only on demand
+	Every   int64 // interval in ms; if Every and Cron are both unset, keys are rotated only on demand
 	Cron    string
 	Zone    string
 	Window  string
-	Next    int64 // when the schedule is due next, in ms; 0: never
-	Due     int64 // when the running rotation began, in ms; 0: none is running
+	Next    int64 // time of the next scheduled rotation, in Unix ms; 0 if none is scheduled
+	Due     int64 // start time of the rotation in progress, in Unix ms; 0 if there is none
 	Last    int64 // when the last rotation finished, in ms
 	Changed uint64
 }
 
 func (o *KeyRotation) changed() uint64 { return o.Changed }
 
-// KeySchedule sets the schedule of a key rotation, or removes it if Every and Cron are both unset.
-// The proposer computes Next.
+// KeySchedule sets the schedule of a key rotation, or removes the schedule if Every and Cron are
+// both unset. The node that proposes the command computes Next, the time of the next rotation.
 type KeySchedule struct {
 	Name   string
 	Every  int64
@@ -46,33 +47,34 @@ type KeySchedule struct {
 }
 
 // KeyRotationBegin requests a key rotation. If Done is set, it instead marks the rotation as
-// finished, for rotations that no other command finishes.
+// finished. Some rotations do not need Done, because another command, such as RootKeyRotate,
+// finishes them.
 type KeyRotationBegin struct {
 	Name string
-	Next int64 // when the schedule is due next; 0: unchanged
-	Skip bool  // only update Next, because the keys cannot be rotated now
+	Next int64 // time of the next scheduled rotation; 0 keeps the stored time
+	Skip bool  // updates Next without starting a rotation; used when the keys cannot be rotated now
 	Done bool
 }
 
-// RootKeyRotate activates a new root key. Keys must hold every key generation in the state,
-// encrypted under the new root key; otherwise the result is CodeSuperseded. Keys may also hold new
-// generations, which become current. It may omit old generations of vault keys that wrap no data
-// key, and those are deleted.
+// RootKeyRotate activates a new root key. The Keys field must hold every key generation in the
+// state, encrypted under the new root key. Otherwise the result is CodeSuperseded. As an exception,
+// old generations of vault keys that no longer wrap any data key may be omitted, and are then
+// deleted. Keys may also hold new generations, which become current.
 //
-// If Deal is not 0, the command also commits that pending set of Shamir shares, which must be for
-// the new root key. Otherwise no node holds a share afterward.
+// If Deal is not 0, it identifies a pending set of the nodes' Shamir shares for the new root key,
+// and the command activates that set. If Deal is 0, no node holds a share afterward.
 type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
 	RootGeneration uint32 // must be the next root key generation
 	RootID         []byte
-	OperatorRoot   []byte
+	KeyHolderRoot  []byte
 	Keys           []WrappedKey
 	MAC            []byte // MAC of the updated Cluster
 }
 
-// KeyRewrap rewraps data keys of a vault with the newest generation of the vault's key. The
-// encrypted values do not change.
+// KeyRewrap re-encrypts the data keys of secret versions under the newest generation of their
+// vault's key. The ciphertexts of the secret values do not change.
 type KeyRewrap struct {
 	Vault      string
 	Generation uint32
@@ -88,13 +90,13 @@ type RewrappedKey struct {
 	WrappedKey []byte
 }
 
-// KeyRetire removes a generation of a vault's key that wraps no data key any more.
+// KeyRetire deletes a generation of a vault's key once no data key is encrypted under it.
 type KeyRetire struct {
 	Purpose    string
 	Generation uint32
 }
 
-// ObjKeyRotation returns the key "keyrotation/NAME" of a KeyRotation.
+// ObjKeyRotation returns the database key of a KeyRotation, "keyrotation/NAME".
 func ObjKeyRotation(name string) string { return "keyrotation/" + name }
 
 // KeyRotation returns the schedule and the state of a key rotation.
@@ -102,14 +104,16 @@ func (s *Store) KeyRotation(name string) (KeyRotation, bool) {
 	return read[KeyRotation](s, ObjKeyRotation(name))
 }
 
-// KeyRotations lists, by name, all keys that have a schedule or were rotated.
+// KeyRotations returns the rotation state of every key that has a schedule or was rotated, sorted
+// by name.
 func (s *Store) KeyRotations() []KeyRotation { return list[KeyRotation](s, ObjKeyRotation("")) }
 
-// StaleData is a version whose data key is wrapped by an older generation of its vault's key.
+// StaleData is a secret version whose data key is wrapped by an outdated generation of its vault's
+// key.
 type StaleData struct {
 	Path    string
 	Version uint32
-	Data    EncryptedValue // without the value's ciphertext
+	Data    EncryptedValue // the Ciphertext field is left empty
 }
 
 // StaleData lists up to limit secret versions in a vault whose data keys are wrapped by a
@@ -127,7 +131,7 @@ func (s *Store) StaleData(vault string, below uint32, cursor string, limit int) 
 			continue
 		}
 		data.Ciphertext = nil
-		end := len(name) - 4 // the key ends with PATH NUL VERSION
+		end := len(name) - 4 // the database key ends with the path, a NUL byte and a 4-byte version
 		list = append(list, StaleData{
 			Path: name[len(prefix) : end-1], Version: binary.BigEndian.Uint32([]byte(name[end:])), Data: data,
 		})
@@ -153,14 +157,14 @@ func (b *KeySchedule) apply(t *tx) outcome {
 // isRotatableKey reports whether name identifies existing keys that can be rotated.
 func (t *tx) isRotatableKey(name string) bool {
 	switch name {
-	case KeyRoot, KeyNodeShares, KeyOperatorShares, KeyCertificates, KeyVaults:
+	case KeyRoot, KeyNodeShares, KeyKeyHolderShares, KeyCertificates, KeyVaults:
 		return true
 	}
 	vault, ok := vaultOf(name)
 	return ok && isSegment(vault) && find[Vault](t, ObjVault(vault)) != nil
 }
 
-// updateKeyRotation stores a modified copy of a KeyRotation.
+// updateKeyRotation applies the callback to a copy of the named KeyRotation, and stores the result.
 func (t *tx) updateKeyRotation(name string, change func(*KeyRotation)) {
 	next := KeyRotation{Name: name}
 	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil {
@@ -193,17 +197,17 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRotateKey reports whether the named keys can be rotated now. Other nodes obtain a new root key
-// only through their Shamir shares. Without such shares, the root key can be rotated only in a
-// single-node cluster.
+// canRotateKey reports whether the named keys can be rotated now. Other nodes can obtain a new root
+// key only through Shamir shares. If the nodes hold no shares (Cluster.Deal is 0), the root key can
+// be rotated only in a single-node cluster.
 func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:
 		return t.cluster().Deal != 0
 	case KeyRoot:
 		return t.cluster().Deal != 0 || len(all[Member](t, ObjMember(""))) == 1
-	case KeyOperatorShares:
-		return false // only OperatorsPropose starts this rotation
+	case KeyKeyHolderShares:
+		return false // this rotation is started by the KeyHoldersPropose command instead
 	}
 	return true
 }
@@ -220,7 +224,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	if b.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}
-	if len(b.RootID) == 0 || len(b.OperatorRoot) == 0 || len(b.Keys) == 0 {
+	if len(b.RootID) == 0 || len(b.KeyHolderRoot) == 0 || len(b.Keys) == 0 {
 		return reject(CodeInvalid)
 	}
 	if b.Deal != 0 {
@@ -229,7 +233,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 		}
 	} else {
 		for name := range t.scan(prefixDeal) {
-			t.del(name) // these shares unlock only an old root key
+			t.del(name) // this set of Shamir shares belongs to an old root key
 		}
 		t.putCluster(func(c *Cluster) { c.Deal, c.PendingDeal = 0, 0 })
 	}
@@ -262,14 +266,14 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 		return superseded(ObjKey(purpose))
 	}
 	t.putCluster(func(c *Cluster) {
-		c.RootGeneration, c.RootID, c.OperatorRoot, c.MAC = b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC
+		c.RootGeneration, c.RootID, c.KeyHolderRoot, c.MAC = b.RootGeneration, b.RootID, b.KeyHolderRoot, b.MAC
 	})
 	t.finishKeyRotation(KeyRoot)
 	return done()
 }
 
-// isUnusedKey reports whether a generation of a vault's key is old and wraps no data key, so that
-// RootKeyRotate may omit it.
+// isUnusedKey reports whether name is an outdated generation of a vault's key that wraps no data
+// key. RootKeyRotate may omit such a generation.
 func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)
@@ -277,8 +281,8 @@ func (t *tx) isUnusedKey(name string) bool {
 	return isVault && key.Live == 0 && head != nil && head.Current != key.Generation
 }
 
-// apply rewraps the data keys. It skips versions that were destroyed or rewrapped after the
-// proposer read them.
+// apply stores the rewrapped data keys. It skips secret versions that were destroyed or rewrapped
+// after the command was prepared.
 func (b *KeyRewrap) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || len(b.Items) == 0 || len(b.Items) > MaxRewraps {
 		return reject(CodeInvalid)

@@ -7,8 +7,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A data key is rewrapped only if From matches its generation. A generation can be retired only
-// when it wraps no data key. The counters stay correct throughout.
+// A data key is rewrapped only if the command's From field matches the key generation that
+// currently wraps it. A generation can be retired only when it wraps no data key. The
+// per-generation counts of data keys stay correct throughout.
 func TestRewrapAndRetire(t *testing.T) {
 	w := newFixture(t)
 	put := func(path string, version, generation uint32) {
@@ -116,34 +117,34 @@ func TestKeyRotations(t *testing.T) {
 		t.Error("a removed schedule came back")
 	}
 	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "node-shares"})) // the nodes have no shares
-	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "operator-shares"}))
+	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "key-holder-shares"}))
 	w.want(fsm.CodeInvalid, begin(fsm.KeyRotationBegin{Name: "root", Skip: true, Done: true}))
 	w.ok(begin(fsm.KeyRotationBegin{Name: "root"})) // allowed without shares in a single-node cluster
 }
 
 // A new set of key holders' shares takes effect when threshold+1 key holders have confirmed. The
 // root key is then rotated too.
-func TestOperatorSets(t *testing.T) {
+func TestKeyHolderSets(t *testing.T) {
 	w := newFixture(t)
-	set := fsmtest.Operators("deal", 2, "age1a", "age1b", "age1c", "age1d")
-	propose := func(s fsm.OperatorSet) fsm.Command {
-		return w.do(&fsm.OperatorsPropose{Set: s})
+	set := fsmtest.KeyHolders("deal", 2, "age1a", "age1b", "age1c", "age1d")
+	propose := func(s fsm.KeyHolderSet) fsm.Command {
+		return w.do(&fsm.KeyHoldersPropose{Set: s})
 	}
 	confirm := func(i int, code []byte) fsm.Command {
-		return w.do(&fsm.OperatorsConfirm{Index: i, Code: code})
+		return w.do(&fsm.KeyHoldersConfirm{Index: i, Code: code})
 	}
 	commit := func(deal string) fsm.Command {
-		return w.do(&fsm.OperatorsCommit{Deal: []byte(deal), OperatorRoot: []byte("root"), MAC: []byte("mac")})
+		return w.do(&fsm.KeyHoldersCommit{Deal: []byte(deal), KeyHolderRoot: []byte("root"), MAC: []byte("mac")})
 	}
 	abort := func() fsm.Command {
-		return w.do(&fsm.OperatorsAbort{Deal: []byte("deal")})
+		return w.do(&fsm.KeyHoldersAbort{Deal: []byte("deal")})
 	}
 	w.want(fsm.CodeNotFound, abort())
 	w.want(fsm.CodeNotFound, commit("deal"))
-	for _, bad := range []fsm.OperatorSet{
-		fsmtest.Operators("deal", 3, "age1a", "age1b"), fsmtest.Operators("deal", 0, "age1a"), fsmtest.Operators("deal",
-			1, "age1a", "age1a"),
-		fsmtest.Operators("", 1, "age1a"), fsmtest.Operators("deal", 1), fsmtest.Operators("deal", 1, ""),
+	for _, bad := range []fsm.KeyHolderSet{
+		fsmtest.KeyHolders("deal", 3, "age1a", "age1b"), fsmtest.KeyHolders("deal", 0, "age1a"),
+		fsmtest.KeyHolders("deal", 1, "age1a", "age1a"),
+		fsmtest.KeyHolders("", 1, "age1a"), fsmtest.KeyHolders("deal", 1), fsmtest.KeyHolders("deal", 1, ""),
 	} {
 		w.want(fsm.CodeInvalid, propose(bad))
 	}
@@ -154,26 +155,26 @@ func TestOperatorSets(t *testing.T) {
 	w.want(fsm.CodeInvalid, commit("deal"))
 	w.ok(abort())
 	w.ok(propose(set))
-	w.want(fsm.CodeNotFound, confirm(1, fsmtest.OperatorCode(2)))
-	w.want(fsm.CodeNotFound, confirm(5, fsmtest.OperatorCode(5)))
-	w.want(fsm.CodeNotFound, confirm(0, fsmtest.OperatorCode(1)))
+	w.want(fsm.CodeNotFound, confirm(1, fsmtest.KeyHolderCode(2)))
+	w.want(fsm.CodeNotFound, confirm(5, fsmtest.KeyHolderCode(5)))
+	w.want(fsm.CodeNotFound, confirm(0, fsmtest.KeyHolderCode(1)))
 	for range 3 {
-		w.ok(confirm(1, fsmtest.OperatorCode(1))) // a repeated confirmation counts once
+		w.ok(confirm(1, fsmtest.KeyHolderCode(1))) // a repeated confirmation counts once
 	}
-	w.ok(confirm(3, fsmtest.OperatorCode(3)))
+	w.ok(confirm(3, fsmtest.KeyHolderCode(3)))
 	w.want(fsm.CodeInvalid, commit("deal"))
-	w.ok(confirm(4, fsmtest.OperatorCode(4)))
+	w.ok(confirm(4, fsmtest.KeyHolderCode(4)))
 	w.want(fsm.CodeNotFound, commit("another"))
 	w.ok(commit("deal"))
 	cl, _ := w.s.Cluster()
-	if string(cl.OperatorDeal) != "deal" || string(cl.OperatorRoot) != "root" || len(cl.OperatorRecipients) != 4 {
+	if string(cl.KeyHolderDeal) != "deal" || string(cl.KeyHolderRoot) != "root" || len(cl.KeyHolderRecipients) != 4 {
 		t.Errorf("%+v", cl)
 	}
 	if k, _ := w.s.KeyRotation("root"); k.Due == 0 {
-		t.Error("the old operators' root is kept")
+		t.Error("the old key holders' root is kept")
 	}
-	w.ok(confirm(2, fsmtest.OperatorCode(2))) // late confirmation of the active set
-	if next, current := w.s.OperatorSets(); next != nil || current == nil || current.Confirmations() != 4 {
+	w.ok(confirm(2, fsmtest.KeyHolderCode(2))) // late confirmation of the active set
+	if next, current := w.s.KeyHolderSets(); next != nil || current == nil || current.Confirmations() != 4 {
 		t.Errorf("%v, %+v", next, current)
 	}
 }

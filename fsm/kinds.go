@@ -5,29 +5,31 @@ import (
 	"reflect"
 )
 
-// Body is the operation of a command. Each implementation is one kind of command: its apply method
-// holds the rules, and its Kind holds its other properties.
+// Body is the operation that a command performs. Each implementation is one kind of command. Its
+// apply method contains the logic, and its entry in the kinds table (see Kind) describes its other
+// properties.
 type Body interface {
-	// apply validates the command against the state in t, and stages its changes. They take effect
-	// only if the result is CodeOK.
+	// apply validates the command against the state in t, and stages the command's changes. The
+	// changes take effect only if the result is CodeOK.
 	apply(t *tx) outcome
 }
 
 // Kind describes one type of command.
 type Kind struct {
-	Number uint16 // stored in the log; never changed or reused
-	Body   Body   // example value of the body's type; nil: the command only writes audit records
-	Since  uint32 // feature level that the command requires (level.go); 0: any
+	Number uint16 // identifies the command type in the Raft log; never changed or reused
+	Body   Body   // example value of the body's type; nil if the command only writes audit records
+	Since  uint32 // minimum cluster feature level for the command (see level.go); 0 if there is none
 
-	Unaudited bool // not audited, because the command reveals and grants nothing
+	Unaudited bool // the command is not audited, because it reveals no secret and grants no access
 	NoDedup   bool // retries are not deduplicated, because the command is idempotent
-	// NoReplay means that a retry is applied again instead of returning the stored result, because
-	// the first response contained a token or password that is not stored.
+	// NoReplay means that a retry is applied again instead of returning the stored result. It is
+	// set for commands whose response contains a token or password. Those values are not stored, so
+	// the first response cannot be repeated.
 	NoReplay    bool
 	WhileSealed bool   // allowed while the cluster is sealed
-	Keyless     bool   // may be proposed by a leader without keys, which cannot compute or verify MACs
-	Routine     bool   // frequent command that need not wake background tasks; see Store.Notable
-	Action      string // if set, Apply generates the audit record with this reserved action
+	Keyless     bool   // may be proposed by a sealed leader, which has no keys to compute or verify MACs
+	Routine     bool   // the command is frequent, and does not wake background tasks; see Store.Notable
+	Action      string // if set, Apply itself writes the audit record, using this reserved action name
 }
 
 // kinds is the table of commands. To add a command, define a type with an apply method and list it
@@ -85,7 +87,7 @@ var kinds = []Kind{
 
 	{Number: 100, Body: &PipelinePut{}},
 	{Number: 101, Body: &PipelineDelete{}},
-	{Number: 102, Body: &SealedValueRevocation{}},
+	{Number: 102, Body: &EncryptedVariableRevocation{}},
 	{Number: 103, Body: &Injection{}, Routine: true, NoDedup: true},
 	{Number: 104, Body: &Delivery{}, Routine: true, NoDedup: true},
 	{Number: 105, Body: &PipelineUsersSet{}},
@@ -124,10 +126,10 @@ var kinds = []Kind{
 	{Number: 151, Body: &KeyRotationBegin{}},
 	{Number: 152, Body: &KeyRewrap{}, Unaudited: true},
 	{Number: 153, Body: &KeyRetire{}},
-	{Number: 154, Body: &OperatorsPropose{}},
-	{Number: 155, Body: &OperatorsConfirm{}},
-	{Number: 156, Body: &OperatorsCommit{}},
-	{Number: 157, Body: &OperatorsAbort{}},
+	{Number: 154, Body: &KeyHoldersPropose{}},
+	{Number: 155, Body: &KeyHoldersConfirm{}},
+	{Number: 156, Body: &KeyHoldersCommit{}},
+	{Number: 157, Body: &KeyHoldersAbort{}},
 
 	{Number: 160, Body: &MemberVote{}},
 	{Number: 161, Body: &MembershipSet{}},
@@ -178,7 +180,8 @@ var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind)
 	return numbers, bodies
 }()
 
-// Kind returns the command's entry in the table of commands. It panics if there is none.
+// Kind returns the command's entry in the kinds table. It panics if the table has no entry for the
+// type of c.Body.
 func (c *Command) Kind() *Kind {
 	k := kindByBody[reflect.TypeOf(c.Body)]
 	if k == nil {
@@ -190,7 +193,7 @@ func (c *Command) Kind() *Kind {
 // Since returns the feature level that the cluster must have for this command.
 func (c *Command) Since() uint32 { return max(c.Kind().Since, bodySince(c.Body)) }
 
-// newBody returns an empty body to decode into, nil if the kind has none.
+// newBody returns an empty body to decode into, or nil if this kind of command has no body.
 func (k *Kind) newBody() Body {
 	if k.Body == nil {
 		return nil

@@ -13,60 +13,71 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// A lease is a dynamic credential: a database user that the cluster creates for one run and later
-// drops. The state never holds its password. Log records bracket each step, in an order that leaves
-// no orphaned user after a crash:
+// A lease is a dynamic credential: a database user that the cluster creates for one run of a job
+// and later drops. The state never holds its password. A command is committed before and after each
+// step on the database server, so that a crash leaves no orphaned user:
 //
-//	record         state      meaning
-//	LeaseCreate    creating   the user may be made now, until a deadline
-//	               ─ the leader makes the user at the server ─
-//	LeaseActivate  active     the user is there, and its password may be handed out
-//	LeaseSweep     revoking   the lease has ended: deadline, expiry, or a revocation
-//	               ─ the leader drops the user at the server ─
-//	LeaseOutcomes  (none)     the user is gone, and the lease with it. After a failure the leader tries again later. After too
-//	                          many failures the lease is irrevocable, and an operator decides
+//	command        state      meaning
+//	LeaseCreate    creating   the database user may be created now, until a deadline
+//	               ─ the leader creates the user on the database server ─
+//	LeaseActivate  active     the user exists, and its password may be returned to the caller
+//	LeaseSweep     revoking   the lease missed its deadline, expired, or was revoked
+//	               ─ the leader drops the user on the database server ─
+//	LeaseOutcomes  (none)     the user was dropped, and the lease is deleted
+//
+// If dropping the user fails, the leader retries later. After too many failures, the lease becomes
+// irrevocable, and an operator must resolve it.
 //
 // On disk:
 //
-//	leaserole/VAULT/NAME         LeaseRole: how new leases are made
-//	leaseterms/REVISION          leaseTerms: a role as some leases were made under it, and how many there are
+//	leaserole/VAULT/NAME         LeaseRole: the settings for new leases
+//	leaseterms/REVISION          leaseTerms: one revision of a role, and the number of leases that use it
 //	lease/ID                     Lease
-//	leasedue/TIME ID             finds creating and active leases by the time at which they end
-//	leasequeue/SERVER 0 TIME ID  finds revoking leases by server and next try, so that a server that is down delays its own only
-//	leasedead/ID                 finds irrevocable leases
-//	leaseof/SCOPE 0 INDEX ID     finds leases by role, principal, pipeline, login and claim, in the order in which they were made
-//	leasemark/SCOPE              leaseMark: revokes all leases of a scope, until LeaseSweep has reached each of them
+//	leasedue/TIME ID             index of creating and active leases, by expiry
+//	leasequeue/SERVER 0 TIME ID  index of revoking leases, by database server and time of the next attempt
+//	leasedead/ID                 index of irrevocable leases
+//	leaseof/SCOPE 0 INDEX ID     index of leases by scope (role, principal, pipeline, login or claim), oldest first
+//	leasemark/SCOPE              leaseMark: marks a scope's leases as revoked until LeaseSweep has processed them
+//
+// Each database server has its own revocation queue, so an unreachable server does not delay the
+// other servers.
 
 // Limits of leases. Like those in limits.go, they must be the same on all nodes.
 const (
-	MaxLeaseBatch        = 128             // maximum leases changed by one command
-	MaxLeaseOptions      = 64              // maximum options per role
-	MaxRoleLeases        = 1_000_000       // upper bound of LeaseRole.Limit
-	LeaseDeadline        = time.Minute     // the longest time from LeaseCreate to LeaseActivate
-	LeaseSecondDropDelay = 5 * time.Minute // delay from Lease.Deadline until an unconfirmed user is dropped again
+	MaxLeaseBatch   = 128         // maximum leases changed by one command
+	MaxLeaseOptions = 64          // maximum options per role
+	MaxRoleLeases   = 1_000_000   // upper bound of LeaseRole.Limit
+	LeaseDeadline = time.Minute // maximum time allowed between LeaseCreate and LeaseActivate
+	// LeaseSecondDropDelay applies to leases that were never activated. A delayed request could
+	// still create such a lease's database user, so the user is dropped a second time, this long
+	// after Lease.Deadline.
+	LeaseSecondDropDelay = 5 * time.Minute
 
-	LeaseTries          = 12 // failed attempts to drop a user before the lease becomes irrevocable
-	LeasePermanentTries = 3  // like LeaseTries, if the server reports a permanent error
+	LeaseTries          = 12 // failed attempts to drop a database user before the lease is marked irrevocable
+	LeasePermanentTries = 3  // used instead of LeaseTries if the database server reports a permanent error
 	minLeaseBackoff     = time.Second
 	maxLeaseBackoff     = 15 * time.Minute
 	maxLeaseError       = 256
 )
 
-// LeaseRole describes the dynamic credentials of one role: which users are created at which server,
-// and for how long.
+// LeaseRole configures dynamic credentials: which temporary users are created on which database
+// server, and for how long.
 type LeaseRole struct {
 	Vault, Name string
-	Revision    [16]byte      // random, and new with each change; each lease refers to one revision
-	Target      string        // "postgresql", "mariadb" or "redis"
-	Server      string        // for example "postgresql db.example:5432"; each server has its own queue of revocations
-	Config      TargetOptions // settings for the target server
-	AdminVault  string        // with AdminPath: the secret that holds the credentials for creating users
-	AdminPath   string
-	DefaultTTL  int64  // milliseconds
-	MaxTTL      int64  // maximum lease lifetime in ms, including renewals
-	Limit       uint32 // maximum number of concurrent leases
-	By          string
-	MAC         []byte
+	// random ID that changes whenever the role is updated; each lease refers to one revision
+	Revision [16]byte
+	Target   string // "postgresql", "mariadb" or "redis"
+	// database server, such as "postgresql db.example:5432"; each has its own revocation queue
+	Server string
+	Config TargetOptions // settings for the database server
+	// AdminVault and AdminPath locate the secret with the credentials for creating users
+	AdminVault string
+	AdminPath  string
+	DefaultTTL int64  // milliseconds
+	MaxTTL     int64  // maximum lease lifetime in ms, including renewals
+	Limit      uint32 // maximum number of concurrent leases
+	By         string
+	MAC        []byte
 
 	Created int64  // set by Apply
 	Changed uint64 // set by Apply
@@ -95,7 +106,7 @@ const (
 	LeaseIrrevocable LeaseState = 4
 )
 
-// Lease is one dynamic credential: a temporary user at a server.
+// Lease is one dynamic credential: a temporary user on a database server.
 type Lease struct {
 	ID           [16]byte
 	Vault, Role  string
@@ -107,16 +118,17 @@ type Lease struct {
 	Issued       int64 // cluster time in ms, like Expires and MaxExpires
 	Expires      int64
 	MaxExpires   int64
-	AdminVersion uint32 // version of the admin secret that created the user
+	AdminVersion uint32 // version of the secret with the admin credentials that created the database user
 	MAC          []byte
 
-	// Set by Apply.
-	State     LeaseState
-	Created   uint64 // Raft index
-	Deadline  int64  // when the lease is revoked unless it was activated
-	Confirmed bool   // the lease was activated, so user creation has finished and one drop suffices
-	Drops     uint32 // drops that the server confirmed; see LeaseSecondDropDelay
-	Tries     uint32 // failed drop attempts since the last success
+	// The following fields are set by Apply.
+	State    LeaseState
+	Created  uint64 // Raft index at which the lease was created
+	Deadline int64  // time by which the lease must be activated, or it is revoked
+	// true once the lease was activated; its database user then needs to be dropped only once
+	Confirmed bool
+	Drops     uint32 // number of times the database user was dropped successfully; see LeaseSecondDropDelay
+	Tries     uint32 // failed attempts to drop the database user since the last success
 	NextTry   int64
 	LastError string
 	Changed   uint64
@@ -135,12 +147,13 @@ type LeaseRolePut struct{ Role LeaseRole }
 type LeaseRoleDelete struct{ Vault, Name string }
 
 // LeaseCreate creates a lease. A retry with the same request ID revokes the first lease and creates
-// another. The first password may have been lost, and reusing the user would let a delayed call
-// overwrite the new password.
+// another, because the response with the first password may have been lost. The retry uses a new
+// database user, because a delayed call from the first attempt could otherwise overwrite the new
+// password.
 type LeaseCreate struct{ Lease Lease }
 
-// LeaseActivate marks a lease as active, so that its password can be released. It is rejected once
-// the lease is being revoked.
+// LeaseActivate marks a lease as active, so that its password can be returned to the caller. The
+// command is rejected if the lease is already being revoked.
 type LeaseActivate struct{ ID [16]byte }
 
 // LeaseRenew sets the expiry of a lease, up to its MaxExpires.
@@ -160,7 +173,8 @@ func (l *Lease) due() int64 {
 	return l.Expires
 }
 
-// scopes lists the scopes by which a lease can be found and revoked.
+// scopes lists the groups that the lease belongs to, such as its role and its principal. Leases can
+// be listed and revoked by scope.
 func (l *Lease) scopes() []string {
 	scopes := []string{
 		leaseScope(LeasesOfRole, leaseRoleOf(l.Vault, l.Role)), leaseScope(LeasesOfPrincipal, l.Principal),
@@ -201,13 +215,14 @@ func (l Lease) MACBody() []byte {
 		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims)
 }
 
-// ObjLeaseRole returns the key "leaserole/VAULT/NAME" of a lease role.
+// ObjLeaseRole returns the database key of a lease role, "leaserole/VAULT/NAME".
 func ObjLeaseRole(vault, name string) string { return "leaserole/" + vault + "/" + name }
 
-// ObjLease returns the key of a lease.
+// ObjLease returns the database key of a lease.
 func ObjLease(id [16]byte) string { return prefixLease + LeaseText(id) }
 
-// LeaseText returns a lease ID as users and audit records write it: 32 lowercase hex digits.
+// LeaseText formats a lease ID as 32 lowercase hex digits, the form shown to users and in audit
+// records.
 func LeaseText(id [16]byte) string { return hex.EncodeToString(id[:]) }
 
 // ParseLease decodes a result of LeaseText. It returns an error unless text is exactly 32 lowercase
@@ -248,7 +263,8 @@ func objLeaseOf(scope string, created uint64, id [16]byte) string {
 	return leasesOf(scope) + string(be64(created)) + string(id[:])
 }
 
-// leaseOfKey decodes the creation index and lease ID from the end of a "leaseof/" index key.
+// leaseOfKey decodes the end of a "leaseof/" index key: the Raft index at which the lease was
+// created, and the lease ID.
 func leaseOfKey(end string) (created uint64, id [16]byte) {
 	copy(id[:], end[8:])
 	return binary.BigEndian.Uint64([]byte(end)), id
@@ -265,13 +281,13 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 	return terms.Role, terms.Leases, ok
 }
 
-// Lease returns a lease.
+// Lease returns the lease with the given ID, and whether it exists.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
-// Leases lists up to limit leases in a scope, in order of creation. A scope is a kind and a name,
-// such as LeasesOfRole and "VAULT/NAME". If the kind is "", it lists all leases by ID. Pass "" as
-// the cursor for the first page, and the returned cursor for each later page. The returned cursor
-// is "" after the last page.
+// Leases lists up to limit leases in a scope, in order of creation. The `of` argument is the kind
+// of scope, such as LeasesOfRole, and `name` identifies the scope, such as "VAULT/NAME". If `of` is
+// empty, Leases lists all leases by ID. Pass "" as the cursor for the first page, and the returned
+// cursor for each later page. The returned cursor is "" after the last page.
 func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next string) {
 	prefix := prefixLease
 	if of != "" {
@@ -280,13 +296,14 @@ func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next
 	return s.pageLeases(prefix, cursor, limit, func(string) bool { return true })
 }
 
-// IrrevocableLeases lists at most limit irrevocable leases. It pages like Leases.
+// IrrevocableLeases lists up to limit leases whose database users could not be dropped. Pagination
+// works as in Store.Leases.
 func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, next string) {
 	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists up to limit leases whose users are due to be dropped on a server by the given
-// cluster time, earliest first. It pages like Leases.
+// LeaseQueue lists up to limit leases whose users are due to be dropped from the given database
+// server by the given cluster time, earliest first. Pagination works as in Store.Leases.
 func (s *Store) LeaseQueue(server string, until int64, cursor string, limit int) (leases []Lease, next string) {
 	prefix := leaseQueueOf(server)
 	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
@@ -310,7 +327,8 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 		return nil, ""
 	}
 	defer d.Release()
-	// A snapshot keeps the index and the leases consistent while Apply continues.
+	// Read from a snapshot, so that the index and the leases stay consistent during concurrent
+	// writes.
 	snap := db.Pebble(d).NewSnapshot()
 	defer snap.Close()
 	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: prefixEnd(prefix)})
@@ -351,8 +369,9 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 	return leases, ""
 }
 
-// LeaseServers returns the servers that have users waiting to be dropped, each with the time of its
-// earliest next attempt. It does one seek per server, regardless of the number of leases.
+// LeaseServers returns the database servers on which users of revoked leases still have to be
+// dropped. It maps each server to the time of its next attempt. It does one seek per server,
+// regardless of the number of leases.
 func (s *Store) LeaseServers() map[string]int64 {
 	out := map[string]int64{}
 	for from := ""; ; {
@@ -366,8 +385,8 @@ func (s *Store) LeaseServers() map[string]int64 {
 	}
 }
 
-// LeasesDue returns the cluster time at which LeaseSweep next has work, where 0 means now. The time
-// may be too early. It returns false if no lease can become due.
+// LeasesDue returns the cluster time at which the next LeaseSweep is needed, or 0 if one is needed
+// now. The time may be earlier than necessary. It returns false if no lease can become due.
 func (s *Store) LeasesDue() (int64, bool) {
 	if _, marked := s.first(prefixLeaseMark, ""); marked {
 		return 0, true
@@ -382,12 +401,12 @@ func (s *Store) LeasesDue() (int64, bool) {
 // LeaseCounts holds the number of leases by state.
 type LeaseCounts struct {
 	Held        int // leases that are being created or are active
-	Revoking    int // leases whose users are waiting to be dropped
-	Irrevocable int // leases whose users could not be dropped
+	Revoking    int // leases whose database users are waiting to be dropped
+	Irrevocable int // leases whose database users could not be dropped
 }
 
-// LeaseCounts counts the leases by state. It reads only keys, so 100,000 leases take tens of
-// milliseconds.
+// LeaseCounts counts the leases by state. It reads only database keys, and takes tens of
+// milliseconds for 100,000 leases.
 func (s *Store) LeaseCounts() LeaseCounts {
 	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseIrrevocable)}
 	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
@@ -427,8 +446,8 @@ func (b *LeaseRolePut) apply(t *tx) outcome {
 	return done()
 }
 
-// dropTerms deletes a role revision if no lease refers to it. It must not be a role's current
-// revision.
+// dropTerms deletes a role revision if no lease refers to it. The caller must not pass a role's
+// current revision.
 func (t *tx) dropTerms(revision [16]byte) {
 	if terms := find[leaseTerms](t, objLeaseTerms(revision)); terms != nil && terms.Leases == 0 {
 		t.del(objLeaseTerms(revision))
@@ -536,7 +555,7 @@ func (b *LeaseRenew) apply(t *tx) outcome {
 	return t.changeLease(have, &next)
 }
 
-// changeLease stores a lease whose expiry has changed, and updates the index.
+// changeLease stores a lease whose expiry has changed, and updates the index of leases by expiry.
 func (t *tx) changeLease(have, next *Lease) outcome {
 	t.clearDue(have)
 	next.Changed = t.index

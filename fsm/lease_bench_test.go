@@ -69,8 +69,8 @@ func BenchmarkOpenWithLeases(b *testing.B) {
 	}
 }
 
-// Each iteration starts revoking 64 leases, or records that their users were dropped. That is the
-// longest that lease revocation can delay other commands.
+// Each iteration starts revoking 64 leases, or records that their database users were dropped. The
+// time per iteration is the longest that lease revocation can delay other commands.
 func BenchmarkApplyLeases(b *testing.B) {
 	const batch = 64
 	s, build := benchStore(b, vfs.NewMem(), "state")

@@ -10,21 +10,25 @@ import (
 	"time"
 )
 
-// Scopes by which leases are listed and revoked.
+// Kinds of lease scopes. A scope is a group of leases that can be listed or revoked together,
+// identified by its kind and a name.
 const (
-	LeasesOfRole      = "role"      // VAULT/NAME
-	LeasesOfPrincipal = "principal" // workload/NAME or user/NAME
-	LeasesOfPipeline  = "pipeline"  // VAULT/NAME
-	LeasesOfAdmin     = "admin"     // VAULT/PATH of the secret that made the users; for revocation only
-	LeasesOfLogin     = "login"     // see LoginScope
-	LeasesOfClaim     = "claim"     // see ClaimScope
+	LeasesOfRole      = "role"      // the scope name is the role's VAULT/NAME
+	LeasesOfPrincipal = "principal" // the scope name is workload/NAME or user/NAME
+	LeasesOfPipeline  = "pipeline"  // the scope name is the pipeline's VAULT/NAME
+	// LeasesOfAdmin selects the leases whose database users were created with a given admin secret.
+	// The scope name is that secret's VAULT/PATH. This scope can be revoked but not listed.
+	LeasesOfAdmin = "admin"
+	LeasesOfLogin = "login" // LoginScope returns the scope name
+	LeasesOfClaim = "claim" // ClaimScope returns the scope name
 
-	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME
+	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME
 )
 
-// LoginScope returns the name of a token's LeasesOfLogin scope. Jobs log in repeatedly through
-// their issuer, so all such tokens with the same principal, issuer and claims share a scope. Every
-// other token has its own scope.
+// LoginScope returns the scope name that groups the leases of one login (see LeasesOfLogin). A job
+// that authenticates through an external identity provider logs in repeatedly, and gets a new token
+// each time. Such tokens therefore share a scope if they have the same principal, issuer and
+// claims. Every other token has its own scope.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
@@ -32,8 +36,8 @@ func LoginScope(t Token) string {
 	return scopeHash(tuple(nil).bytes(t.Hash))
 }
 
-// ClaimScope returns the name of a claim's LeasesOfClaim scope. The name is a hash, because a claim
-// may be too long for a database key.
+// ClaimScope returns the scope name that groups the leases of all tokens with the given claim (see
+// LeasesOfClaim). The name is a hash, because a claim may be too long for a database key.
 func ClaimScope(c Claim) string { return scopeHash(tuple(nil).text(c.Name).text(c.Value)) }
 
 func scopeHash(t tuple) string {
@@ -43,23 +47,25 @@ func scopeHash(t tuple) string {
 
 func leaseScope(kind, name string) string { return kind + "/" + name }
 
-// leaseMark revokes all existing leases of a scope with a single write. LeaseSweep then processes
-// them in batches. Until then, the mark prevents them from being renewed or activated.
+// leaseMark marks all existing leases of a scope, such as a role, as revoked with a single write.
+// LeaseSweep later processes the leases in batches. Until then, the mark prevents the leases from
+// being renewed or activated.
 type leaseMark struct {
 	Scope   string
 	Index   uint64 // the mark covers leases created up to this Raft index
-	Admin   bool   // covers only leases created with the admin secret Vault/Path, up to Version
+	Admin   bool   // limits the mark to leases created with the admin secret at Vault and Path, up to Version
 	Vault   string
 	Path    string
 	Version uint32
-	Cursor  string // the last key that LeaseSweep has handled
+	Cursor  string // the last index key that LeaseSweep has processed for this mark
 	Changed uint64
 }
 
 func (o *leaseMark) changed() uint64 { return o.Changed }
 
-// LeaseRevoke starts revoking one lease (ID), or all leases in a scope (Of and Name). With
-// LeasesOfAdmin, it revokes the leases created with the admin secret's versions up to Version.
+// LeaseRevoke starts revoking the lease with the given ID, or all leases in a scope. The Of field
+// is the kind of scope, and Name identifies the scope. If Of is LeasesOfAdmin, only leases created
+// with versions of the admin secret up to Version are revoked.
 type LeaseRevoke struct {
 	ID      [16]byte
 	Of      string
@@ -71,31 +77,34 @@ type LeaseRevoke struct {
 // most Limit leases.
 type LeaseSweep struct{ Limit uint32 }
 
-// LeaseSwept is the Result.Value of a LeaseSweep.
+// LeaseSwept is the result of a LeaseSweep command, returned in Result.Value.
 type LeaseSwept struct {
 	Leases int  // number of leases examined
 	More   bool // more leases are due for revocation
 }
 
-// LeaseOutcomes records the results of attempts to drop users at their servers.
+// LeaseOutcomes records the results of attempts to drop the database users of revoked leases.
 type LeaseOutcomes struct{ Outcomes []LeaseOutcome }
 
-// LeaseOutcome is the result of one attempt to drop a user.
+// LeaseOutcome is the result of one attempt to drop a lease's database user.
 type LeaseOutcome struct {
-	ID        [16]byte
-	Changed   uint64 // Lease.Changed when the drop began; the outcome is ignored if the lease has changed
+	ID [16]byte
+	// Lease.Changed when the attempt began; the outcome is ignored if the lease has changed since
+	Changed   uint64
 	Dropped   bool
 	Error     string // human-readable; never contains a secret
 	Permanent bool   // the error is permanent, so retrying will not help
 }
 
-// LeaseRetry tries again to drop the users of irrevocable leases (LeaseIrrevocable).
+// LeaseRetry requeues leases in the LeaseIrrevocable state, so that the leader tries again to drop
+// their database users.
 type LeaseRetry struct{ IDs [][16]byte }
 
 // LeaseForget deletes irrevocable leases (LeaseIrrevocable) without dropping their database users.
 type LeaseForget struct{ IDs [][16]byte }
 
-// beginRevocation queues a creating or active lease for revocation. The leader then drops its user.
+// beginRevocation queues a lease for revocation, unless its revocation has already begun. The
+// leader then drops the lease's database user.
 func (t *tx) beginRevocation(l Lease) {
 	if l.State != LeaseCreating && l.State != LeaseActive {
 		return
@@ -171,8 +180,9 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 // revokeLeases revokes all existing leases of a scope.
 func (t *tx) revokeLeases(of, name string) { t.markLeases(leaseMark{Scope: leaseScope(of, name)}) }
 
-// revokeLeasesOfAdmin revokes the leases whose users were created with the given admin secret, up
-// to the given version (0: any version). It scans all lease roles, which are few.
+// revokeLeasesOfAdmin revokes the leases whose database users were created with the given admin
+// secret, up to the given version. Version 0 means all versions. It scans all lease roles, which is
+// cheap because there are few.
 func (t *tx) revokeLeasesOfAdmin(vault, path string, version uint32) {
 	if version == 0 {
 		version = math.MaxUint32
@@ -211,8 +221,8 @@ func (t *tx) markLeases(m leaseMark) {
 	}
 }
 
-// name returns the mark's key. A role can have one mark for all its leases, and one per admin
-// secret.
+// name returns the mark's database key. A lease role can have one mark that covers all its leases,
+// plus one mark per admin secret.
 func (m *leaseMark) name() string {
 	if m.Admin {
 		return prefixLeaseMark + LeasesOfAdmin + "/" + m.Vault + "/" + m.Path + "\x00" + m.Scope
@@ -252,9 +262,9 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// apply processes revocation marks first, and then expired leases, oldest first. It calls t.accept
-// after each lease, because lookups scan all staged changes and would be slow with hundreds of
-// them.
+// apply first revokes the leases that a leaseMark covers, and then expired leases, oldest first. It
+// calls t.accept after each lease to keep the list of staged changes short. Every lookup scans that
+// list, which would be slow with hundreds of changes.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	left := limit
@@ -275,8 +285,9 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// sweepMark examines the leases in a mark's scope, within the given budget of leases, and revokes
-// those that the mark covers. It returns the remaining budget.
+// sweepMark examines the leases in a mark's scope, and revokes those that the mark covers. The
+// `left` argument is the maximum number of leases to examine. It returns how much of that budget
+// remains.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -314,8 +325,8 @@ func (t *tx) sweepMark(name string, left int) int {
 	return max(0, left-max(1, len(keys)))
 }
 
-// sweepLeases revokes expired leases, within the given budget of leases. It returns the remaining
-// budget, and whether more leases have expired.
+// sweepLeases revokes expired leases. The `left` argument is the maximum number of leases to
+// revoke. It returns how much of that budget remains, and whether more leases have expired.
 func (t *tx) sweepLeases(left int) (rest int, more bool) {
 	if left == 0 {
 		return 0, true
@@ -351,7 +362,7 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 		o := &b.Outcomes[i]
 		have := find[Lease](t, ObjLease(o.ID))
 		if have == nil || have.State != LeaseRevoking || have.Changed != o.Changed {
-			continue // stale outcome, for example because another leader already recorded one
+			continue // ignore a stale outcome; for example, another leader has already recorded one
 		}
 		t.recordLeaseOutcome(*have, o)
 		t.accept()
@@ -360,7 +371,8 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 }
 
 func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
-	second := l.Deadline + millis(LeaseSecondDropDelay) // time of the second drop
+	// when the database user of a never-activated lease is dropped again
+	second := l.Deadline + millis(LeaseSecondDropDelay)
 	if o.Dropped && (l.Confirmed || t.time >= second || l.Drops > 0) {
 		t.forgetLease(&l)
 		return
@@ -368,8 +380,8 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
-		// A former leader's call to create the user may still be in flight, so drop the user again
-		// later.
+		// The lease was never activated, so a former leader's request to create the database user
+		// may still be in flight. Drop the user again later.
 		l.Drops++
 		l.Tries, l.LastError, l.NextTry = 0, "", second
 	} else {
@@ -386,8 +398,8 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	t.put(ObjLease(l.ID), &l)
 }
 
-// leaseBackoff returns the delay before the next attempt. It doubles each time, up to
-// maxLeaseBackoff.
+// leaseBackoff returns the delay before the next attempt to drop a lease's database user. The delay
+// doubles after each failure, up to maxLeaseBackoff.
 func leaseBackoff(tries uint32) time.Duration {
 	return min(minLeaseBackoff<<min(tries-1, 20), maxLeaseBackoff)
 }
@@ -405,8 +417,8 @@ func (b *LeaseForget) apply(t *tx) outcome {
 	return t.updateIrrevocableLeases(b.IDs, func(l Lease) { t.forgetLease(&l) })
 }
 
-// updateIrrevocableLeases calls the change function for each given lease. It changes nothing unless
-// all of them are irrevocable.
+// updateIrrevocableLeases calls the change function for each given lease. If any of the leases is
+// not in the LeaseIrrevocable state, the command is rejected and nothing changes.
 func (t *tx) updateIrrevocableLeases(ids [][16]byte, change func(Lease)) outcome {
 	if len(ids) == 0 || len(ids) > MaxLeaseBatch {
 		return reject(CodeInvalid)

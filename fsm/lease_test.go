@@ -128,7 +128,8 @@ func TestLeaseLives(t *testing.T) {
 }
 
 // If the leader stops between creating and activating a lease, the lease is revoked automatically.
-// Its user is dropped twice, in case the creation completes late.
+// Its database user is dropped twice, in case the server finishes creating the user after the first
+// drop.
 func TestLeaseThatWasNeverReleased(t *testing.T) {
 	w := leaseFixture(t)
 	l := w.newLease("a")
@@ -171,7 +172,7 @@ func TestLeaseRetried(t *testing.T) {
 	w.want(fsm.CodeRequestReused, other)
 }
 
-func TestLeaseRefused(t *testing.T) {
+func TestLeaseRejected(t *testing.T) {
 	w := leaseFixture(t)
 	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "off"}}), w.disable("workload/off", true))
 	change := func(f func(*fsm.Lease)) fsm.Command {
@@ -348,10 +349,10 @@ func TestIrrevocableLeases(t *testing.T) {
 		w.ok(w.Outcomes(failed(w.state("b", fsm.LeaseRevoking), true)))
 	}
 	w.state("b", fsm.LeaseIrrevocable)
-	dead, next := w.s.IrrevocableLeases("", 1)
+	irrevocable, next := w.s.IrrevocableLeases("", 1)
 	rest, end := w.s.IrrevocableLeases(next, 5)
-	if len(dead) != 1 || len(rest) != 1 || end != "" || dead[0].ID == rest[0].ID {
-		t.Errorf("irrevocable leases %+v, %+v", dead, rest)
+	if len(irrevocable) != 1 || len(rest) != 1 || end != "" || irrevocable[0].ID == rest[0].ID {
+		t.Errorf("irrevocable leases %+v, %+v", irrevocable, rest)
 	}
 	ids := [][16]byte{fsmtest.LeaseID("a"), fsmtest.LeaseID("b")}
 	w.want(fsm.CodeNotFound, w.do(&fsm.LeaseForget{IDs: append(ids, fsmtest.LeaseID("c"))}))

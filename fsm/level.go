@@ -19,8 +19,8 @@ import (
 // HighestLevel is the highest feature level that this build supports.
 const HighestLevel = 1
 
-// ObjLevel is the key of the cluster's feature level. Its encoding never changes, so that an old
-// build can read it and halt.
+// ObjLevel is the database key of the cluster's feature level. The encoding of the stored value
+// never changes, so that an old build can always detect an unsupported level and halt.
 const ObjLevel = "level"
 
 // LevelRaise raises the cluster's feature level. The result is CodeLevel if any member has not
@@ -55,7 +55,7 @@ func (s *Store) Level() uint32 {
 // HighestLevel returns the highest feature level that this node's build supports.
 func (s *Store) HighestLevel() uint32 { return s.highestLevel }
 
-// level returns the feature level that applies to the current record.
+// level returns the cluster's feature level at the time of the command being applied.
 func (t *tx) level() uint32 {
 	if l := find[level](t, ObjLevel); l != nil {
 		return max(l.Level, 1)
@@ -63,8 +63,9 @@ func (t *tx) level() uint32 {
 	return 1
 }
 
-// apply halts the node if its build does not support the new level, as after a downgrade. Nothing
-// of the entry has been written by then, so a newer build can resume from there.
+// apply raises the cluster's feature level. It halts the node if the node's build does not support
+// the new level, which can happen after a downgrade. No part of the Raft entry has been applied at
+// that point, so the node can apply the whole entry after an upgrade.
 func (b *LevelRaise) apply(t *tx) outcome {
 	if have := find[level](t, ObjLevel); b.Level == 0 || have != nil && b.Level <= have.Level {
 		return reject(CodeExists)

@@ -171,7 +171,9 @@ func TestOlderBuildStops(t *testing.T) {
 			defer func() { _ = recover() }()
 			failed = s.Restore(io.NopCloser(stream()))
 		}()
-		if initialized { // a member halts, or the leader would resend the snapshot forever
+		// an initialized node must halt, because otherwise the leader would resend the snapshot
+		// forever
+		if initialized {
 			failed = *stopped
 		}
 		wantLevelError(t, "a snapshot", failed)

@@ -13,40 +13,46 @@ const (
 	LinkSession LinkUse = 4 // logs the user in; development clusters only
 )
 
-// Link is a one-time link. Only the hash of its code is stored. Link is also the command that
-// stores a link.
+// Link is a one-time link that lets a user perform the operations in Uses, such as adding a
+// passkey. Only the hash of the link's secret code is stored. A Link can also be applied as a
+// command, which stores the link.
 type Link struct {
 	Hash    []byte
-	User    string // empty: the first user of the cluster, who does not exist yet
+	User    string // empty if the link is for the cluster's first user, who does not exist yet
 	Uses    LinkUse
 	Replace bool   // the new passkey replaces the user's other passkeys
-	By      string // creator: a principal, or a description of the approving key holders
+	By      string // who created the link: a principal, or a description of the key holders who approved it
 	Expires int64
 	MAC     []byte
 
-	Spent       LinkUse // set by Apply
-	Revocations uint64  // set by Apply: the revocation count of the user's credentials
-	Changed     uint64  // set by Apply
+	Spent LinkUse // operations that have already been used; set by Apply
+	// Revocations is the user's revocation counter when the link was created. It is set by Apply.
+	// The link becomes invalid once the user's counter is incremented.
+	Revocations uint64
+	Changed     uint64 // set by Apply
 }
 
 func (o *Link) changed() uint64 { return o.Changed }
 
-// LinkApprove stores a one-time link that enough key holders have approved, and the remaining
-// break-glass approvals.
+// LinkApprove stores a one-time link for break-glass access, once enough key holders have approved
+// it. The Approvals field lists the other approvals that are still pending, and replaces the stored
+// list.
 type LinkApprove struct {
 	Approvals []AccessApproval
-	MAC       []byte // MAC of the updated Access
+	MAC       []byte // MAC of the updated Access object, which stores the approvals
 	Link      Link
 }
 
-// LinkLogin consumes the LinkSession use of a one-time link and stores a token.
+// LinkLogin logs a user in with a one-time link that permits LinkSession. It marks that operation
+// as used, and stores the new token.
 type LinkLogin struct {
 	Hash  []byte
 	User  string
 	Token Token
 }
 
-// ObjLink returns the key "link/HEX" of a link by the hash of its code.
+// ObjLink returns the database key of a one-time link, "link/HEX", given the hash of the link's
+// code.
 func ObjLink(hash []byte) string { return "link/" + hex.EncodeToString(hash) }
 
 // MACDomain implements MACed.
@@ -61,7 +67,7 @@ func (l Link) MACBody() []byte {
 // Remaining returns the operations that the link still permits.
 func (l Link) Remaining() LinkUse { return l.Uses &^ l.Spent }
 
-// Link returns a link, including a spent or revoked one.
+// Link returns the one-time link with the given code hash, even if the link was used or revoked.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
 // LinkValid reports whether a link is valid for the given user: the link names that user or no
@@ -115,7 +121,7 @@ func (b *LinkLogin) apply(t *tx) outcome {
 	return reject(t.putToken(b.Token))
 }
 
-// spendLink consumes one operation of a one-time link on behalf of a user.
+// spendLink marks one operation of a one-time link as used by the given user.
 func (t *tx) spendLink(hash []byte, user string, use LinkUse) Code {
 	have := find[Link](t, ObjLink(hash))
 	switch {

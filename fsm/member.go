@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Member is a node of the cluster. Other nodes recognize it by its key.
+// Member is a node of the cluster. Other nodes authenticate the member by its public key.
 type Member struct {
 	ID          string
 	PeerAddr    string
@@ -17,22 +17,24 @@ type Member struct {
 	Approved    bool
 	Quarantined bool
 	NonVoter    bool   // the node replicates the log, but has no vote and no key share
-	Joined      uint64 // Raft index, set by Apply
-	ClientCert  []byte // PEM certificates for clients; the node presents the first one whose key it has
-	MAC         []byte
-	Level       uint32 // highest feature level that the node's build supports; 0 means 1
-	Changed     uint64
+	Joined      uint64 // Raft index at which the node joined; set by Apply
+	// PEM TLS certificates for the client API; the node serves the first whose private key it has
+	ClientCert []byte
+	MAC        []byte
+	Level      uint32 // highest feature level that the node's build supports; 0 means 1
+	Changed    uint64
 }
 
 func (o *Member) changed() uint64 { return o.Changed }
 
-// JoinToken lets one node join once. It names the node and its key.
+// JoinToken is a single-use token that lets a node join the cluster. It is valid only for one node
+// ID and public key.
 type JoinToken struct {
 	Hash        []byte
 	Node        string
 	Fingerprint []byte // SHA-256 of the PKIX public key that may use the token
 	Expires     int64
-	NonVoter    bool // the node joins as a NonVoter
+	NonVoter    bool // the node joins as a non-voting member
 	Used        bool
 	MAC         []byte
 	Changed     uint64
@@ -44,7 +46,7 @@ func (o *JoinToken) changed() uint64 { return o.Changed }
 // automatically.
 type Membership struct {
 	Stabilize    int64 // how long a member must be reachable and up to date to become a voter, in ms
-	CleanUpAfter int64 // how long a member may be unreachable before it is removed, in ms; 0: forever
+	CleanUpAfter int64 // how long a member may be unreachable before it is removed, in ms; 0 disables removal
 	MAC          []byte
 	Changed      uint64
 }
@@ -63,7 +65,7 @@ type MemberJoin struct {
 // MemberApprove approves a member, which allows it to vote and hold a key share.
 type MemberApprove struct {
 	ID  string
-	Key []byte // PKIX public key that a person approved; must equal the member's key
+	Key []byte // the node's PKIX public key as the approving user saw it; must equal Member.Key
 	MAC []byte // MAC of the updated Member
 }
 
@@ -74,15 +76,16 @@ type MemberUpdate struct{ Member Member }
 // MemberRemove removes a member.
 type MemberRemove struct{ ID string }
 
-// Quarantine denies a member access to the cluster's keys, or restores that access.
+// Quarantine denies a member access to the cluster's keys if On is true, and restores that access
+// otherwise.
 type Quarantine struct {
 	ID  string
 	On  bool
 	MAC []byte // MAC of the updated Member
 }
 
-// MemberVote promotes a member to voter or demotes it to non-voter. The leader then changes Raft's
-// configuration and reshares the root key.
+// MemberVote promotes a member to voter or demotes it to non-voter. The leader then updates the
+// Raft configuration, and distributes new Shamir shares of the root key.
 type MemberVote struct {
 	ID    string
 	Voter bool
@@ -92,13 +95,14 @@ type MemberVote struct {
 // MembershipSet replaces the Membership settings.
 type MembershipSet struct{ Membership Membership }
 
-// ObjMember returns the key "member/ID" of a member.
+// ObjMember returns the database key of a member, "member/ID".
 func ObjMember(id string) string { return "member/" + id }
 
-// ObjJoinToken returns the key "jointoken/HEX" of a join token.
+// ObjJoinToken returns the database key of a join token, "jointoken/HEX".
 func ObjJoinToken(hash []byte) string { return "jointoken/" + hex.EncodeToString(hash) }
 
-// ObjMembership is the key of the singleton Membership. It is absent until a setting is changed.
+// ObjMembership is the database key of the Membership settings. The object does not exist until a
+// setting is changed.
 const ObjMembership = "membership"
 
 // MACDomain implements MACed.
@@ -108,7 +112,7 @@ func (Member) MACDomain() string { return "hizo/mac/member/1" }
 // which the member updates itself.
 func (m Member) MACBody() []byte {
 	t := tuple(nil).text(m.ID).bytes(m.Key).text(m.SealKind).flag(m.Approved).flag(m.Quarantined)
-	if m.NonVoter { // the MAC of a voter omits this flag
+	if m.NonVoter {
 		t = t.flag(true)
 	}
 	return t
@@ -129,19 +133,19 @@ func (j JoinToken) MACBody() []byte {
 // MACDomain implements MACed.
 func (Membership) MACDomain() string { return "hizo/mac/membership/1" }
 
-// MACBody implements MACed. It covers all settings, because shortening CleanUpAfter could remove
-// members.
+// MACBody implements MACed. It covers all settings, because an attacker who shortened CleanUpAfter
+// could get members removed.
 func (m Membership) MACBody() []byte {
 	return tuple(nil).number(uint64(m.Stabilize)).number(uint64(m.CleanUpAfter))
 }
 
-// Member returns a member.
+// Member returns the member with the given ID, and whether it exists.
 func (s *Store) Member(id string) (Member, bool) { return read[Member](s, ObjMember(id)) }
 
-// Members lists all members by id.
+// Members returns all members, sorted by ID.
 func (s *Store) Members() []Member { return list[Member](s, ObjMember("")) }
 
-// JoinToken returns a join token, including a used one.
+// JoinToken returns the join token with the given hash, even if it has been used.
 func (s *Store) JoinToken(hash []byte) (JoinToken, bool) {
 	return read[JoinToken](s, ObjJoinToken(hash))
 }
@@ -171,8 +175,8 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 	return done()
 }
 
-// apply adds a member. A repeated join by the same node, whose response may have been lost,
-// succeeds as a duplicate.
+// apply adds a member. If the same node repeats its join, for example because the response was
+// lost, the command succeeds and is reported as a duplicate.
 func (b *MemberJoin) apply(t *tx) outcome {
 	m := b.Member
 	if !isSegment(m.ID) || len(m.Key) == 0 || m.Approved || m.Quarantined {
@@ -212,8 +216,8 @@ func (b *MemberJoin) apply(t *tx) outcome {
 	used.Used, used.Changed = true, t.index
 	t.put(ObjJoinToken(b.Token), &used)
 	m.Joined, m.Changed = t.index, t.index
-	if name := objGivenUp(m.Key); t.lookup(name) != nil {
-		t.del(name) // a node abandoned in a recovery is rejoining with an empty disk
+	if name := objAbandoned(m.Key); t.lookup(name) != nil {
+		t.del(name) // the node was dropped during a quorum recovery, and is now rejoining with an empty disk
 	}
 	t.put(ObjMember(m.ID), &m)
 	return signersChanged(t.cluster(), &m)
@@ -288,7 +292,7 @@ func (b *Quarantine) apply(t *tx) outcome {
 	return t.changeMember(b.ID, func(m *Member) Code {
 		m.Quarantined, m.MAC = b.On, b.MAC
 		if b.On {
-			m.ClientCert = nil // clients must no longer trust the member
+			m.ClientCert = nil // clients must no longer trust a quarantined member
 		}
 		return CodeOK
 	})
@@ -300,15 +304,15 @@ func (b *MemberVote) apply(t *tx) outcome {
 	}
 	return t.changeMember(b.ID, func(m *Member) Code {
 		if b.Voter && (!m.Approved || m.Quarantined) {
-			return CodeDenied // a voter would receive a share of the root key
+			return CodeDenied // voters get a root key share, so they must be approved and not quarantined
 		}
 		m.NonVoter, m.MAC = !b.Voter, b.MAC
 		return CodeOK
 	})
 }
 
-// hasOtherVoter reports whether another member may vote. After a recovery the surviving node votes,
-// even if it was a NonVoter before.
+// hasOtherVoter reports whether any member besides the given one may vote. The node that survived a
+// quorum recovery counts as a voter, even if its NonVoter flag is set.
 func (t *tx) hasOtherVoter(id string) bool {
 	survivor := ""
 	if r := find[Recovery](t, ObjRecovered); r != nil {

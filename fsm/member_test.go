@@ -96,8 +96,8 @@ func TestMemberChanges(t *testing.T) {
 	}
 }
 
-// An offline verifier learns the checkpoint signers from audit records whose text no proposer can
-// control.
+// An offline verifier learns from audit records which nodes may sign checkpoints. So a proposer
+// must not be able to control the text of those records.
 func TestSignerLeaves(t *testing.T) {
 	w := emptyFixture(t)
 	detail := func(node string) string {
@@ -243,7 +243,7 @@ func TestShareReleases(t *testing.T) {
 // lift returns a command that records an unseal by key holders, decided against the current state.
 func (w *fixture) lift(node string) fsm.Command {
 	c, _ := w.s.Cluster()
-	return w.do(&fsm.Unsealed{Node: node, Method: "operators", Changed: c.Changed})
+	return w.do(&fsm.Unsealed{Node: node, Method: "key-holders", Changed: c.Changed})
 }
 
 // An unapproved or quarantined member can never unseal, and loses the certificate that it presents
@@ -252,7 +252,7 @@ func TestUnauthorizedUnsealing(t *testing.T) {
 	w := threeNodes(t)
 	w.ok(w.joinToken("n7"))
 	w.ok(w.join("n7", nil))
-	for _, method := range []string{"quorum", "operators", "handover"} {
+	for _, method := range []string{"quorum", "key-holders", "root-transfer"} {
 		w.want(fsm.CodeDenied, w.do(&fsm.Unsealed{Node: "n7", Method: method}))
 	}
 	w.ok(w.do(&fsm.MemberUpdate{Member: fsm.Member{ID: "n2", ClientCert: []byte("cert")}}))
@@ -284,14 +284,14 @@ func TestSealFlagStopsWhatNeedsKeys(t *testing.T) {
 	w.want(fsm.CodeOK, w.tick())
 	w.want(fsm.CodeOK, w.do(&fsm.Quarantine{ID: "n3", On: true}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.Unsealed{Node: "n1", Method: "magic"}))
-	w.want(fsm.CodeNotFound, w.do(&fsm.Unsealed{Node: "n9", Method: "operators"}))
-	w.want(fsm.CodeSealed, w.do(&fsm.Unsealed{Node: "n1", Method: "handover"}))
+	w.want(fsm.CodeNotFound, w.do(&fsm.Unsealed{Node: "n9", Method: "key-holders"}))
+	w.want(fsm.CodeSealed, w.do(&fsm.Unsealed{Node: "n1", Method: "root-transfer"}))
 	w.want(fsm.CodeDenied, w.lift("n3")) // n3 is quarantined
 	before := w.lift("n1")
 	w.ok(w.do(&fsm.SealFlag{Sealed: true}))
 	w.want(fsm.CodeSealed, before) // the unseal was decided before the latest seal
 	w.want(fsm.CodeOK, w.lift("n1"))
-	w.want(fsm.CodeOK, w.do(&fsm.Unsealed{Node: "n1", Method: "handover"}))
+	w.want(fsm.CodeOK, w.do(&fsm.Unsealed{Node: "n1", Method: "root-transfer"}))
 	for _, c := range commands() {
 		w.want(fsm.CodeOK, c)
 	}
@@ -302,7 +302,7 @@ func TestRootRotation(t *testing.T) {
 	w := threeNodes(t)
 	body := func(deal uint64, provers ...string) fsm.RootKeyRotate {
 		b := fsm.RootKeyRotate{
-			Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), OperatorRoot: []byte("o"),
+			Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), KeyHolderRoot: []byte("o"),
 			MAC: []byte("m"),
 		}
 		for _, k := range w.s.Keys() {
@@ -315,7 +315,8 @@ func TestRootRotation(t *testing.T) {
 	rotate := func(b fsm.RootKeyRotate) fsm.Command { return w.do(&b) }
 	w.ok(w.propose(2, 2, "n1", "n2", "n3"))
 	deal := w.Index
-	w.want(fsm.CodeSuperseded, w.commitDeal(deal, "n1", "n2", "n3")) // the shares are not for the current root key
+	// the shares belong to a root key other than the current one
+	w.want(fsm.CodeSuperseded, w.commitDeal(deal, "n1", "n2", "n3"))
 	early := body(deal, "n1", "n2", "n3")
 	early.RootGeneration = 3
 	w.want(fsm.CodeSuperseded, rotate(early))
@@ -324,7 +325,7 @@ func TestRootRotation(t *testing.T) {
 	w.want(fsm.CodeSuperseded, rotate(missing))
 	w.want(fsm.CodeInvalid, rotate(body(deal, "n1", "n2")))
 	if k, _ := w.s.Key("mac", 1); string(k.Ciphertext) != "mac 1" {
-		t.Error("a refused rotation rewrapped keys")
+		t.Error("a rejected rotation rewrapped keys")
 	}
 	w.ok(w.Vault("empty"))
 	// This rotation omits a key generation that still wraps data keys.
@@ -370,12 +371,13 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootKeyRotate carries every key generation in one record. The record must fit MaxRecord with the
-// longest names, the most provers and new generations.
+// RootKeyRotate carries every key generation in one record. That record must not exceed MaxRecord
+// even in the worst case: the longest names, the largest number of nodes that prove their shares,
+// and newly added generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyFixture(t)
 	var b fsm.RootKeyRotate
-	b.Deal, b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte,
+	b.Deal, b.RootGeneration, b.RootID, b.KeyHolderRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte,
 		2048), make([]byte, 32)
 	for range 255 {
 		b.Provers = append(b.Provers, strings.Repeat("n", 64))
@@ -485,8 +487,8 @@ func TestManyCheckpoints(t *testing.T) {
 	}
 }
 
-// SignerGaps lists a removal if it leaves no majority of the last checkpoint's signers, whatever
-// else happened in between.
+// SignerGaps lists a member's removal if the remaining members are not a majority of the last
+// checkpoint's signers. Other membership changes since that checkpoint make no difference.
 func TestSignerGaps(t *testing.T) {
 	w := newFixture(t)
 	signed := func() {

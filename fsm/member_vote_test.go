@@ -73,8 +73,8 @@ func TestMembershipSettings(t *testing.T) {
 	w.want(fsm.CodeSuperseded, late) // a removal decided under the old settings
 }
 
-// The MAC covers NonVoter, so the flag cannot be changed by editing a disk. A voter's MAC omits the
-// flag.
+// A member's MAC covers the NonVoter flag, so the flag cannot be changed by editing a disk. The
+// flag is included in the MAC only when it is set.
 func TestMembershipMACs(t *testing.T) {
 	voter := fsm.Member{ID: "n1", Key: []byte("k"), SealKind: "pkcs11", Approved: true}
 	without := voter

@@ -9,13 +9,13 @@ import (
 // Limits on the custom metadata of one path. They match those of HashiCorp Vault.
 const (
 	MaxMetadataKeys  = 64
-	MaxMetadataKey   = 128 // in bytes
-	MaxMetadataValue = 512 // in bytes
+	MaxMetadataKey   = 128 // maximum length in bytes
+	MaxMetadataValue = 512 // maximum length in bytes
 )
 
-// Metadata holds the custom key-value pairs of a path. It is not encrypted and grants no
-// permission. It is stored separately from Secret because it may exist before the first version,
-// and because every new version rewrites Secret.
+// Metadata holds the custom key-value pairs of a secret path. It is not encrypted and grants no
+// permission. It is stored separately from the Secret object for two reasons: metadata may exist
+// before the secret's first version, and each new version would otherwise rewrite the metadata.
 type Metadata struct {
 	Custom           []MetadataPair // sorted by key
 	Created, Updated int64
@@ -24,8 +24,8 @@ type Metadata struct {
 // MetadataPair is one entry of Metadata.
 type MetadataPair struct{ Key, Value string }
 
-// MetadataPut changes the metadata of a path, which need not have a version. The result is
-// CodeLimit if the updated metadata would exceed a limit.
+// MetadataPut changes the metadata of a secret path, even if the path has no version yet. The
+// result is CodeLimit if the updated metadata would exceed a limit.
 type MetadataPut struct {
 	Vault, Path string
 	Replace     bool // delete all existing entries first

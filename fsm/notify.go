@@ -5,15 +5,16 @@ import (
 	"sync"
 )
 
-// Outdated returns a channel that receives a value when any object in reads may have changed, or
-// immediately if one already has. Unlike Changed, it is not woken by unrelated entries. Call stop
-// to unregister.
+// Outdated returns a channel that receives a value when any of the given objects may have changed
+// since it was read. If an object has already changed, the value is sent immediately. Unlike
+// Store.Changed, the channel is not signaled by unrelated Raft entries. Call the returned stop
+// function to unregister.
 func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
 	w := make(waiter, 1)
 	s.mu.RLock() // prevents a commit between reading the indexes and registering the waiter
 	defer s.mu.RUnlock()
-	// Also watch the other objects that each lookup depends on. For example, a token is revoked by
-	// incrementing its principal's revocation count.
+	// Also watch the other objects that each lookup depends on. For example, incrementing a
+	// principal's revocation counter revokes its tokens without modifying the token objects.
 	used := &lookups{finder: s}
 	for _, r := range reads {
 		if indexOf(used, r.Object) != r.Index {
@@ -25,7 +26,8 @@ func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) 
 	return w, func() { s.waiters.remove(w, used.names) }
 }
 
-// WaitOutdated blocks until the object's index differs from r.Index, or ctx is done.
+// WaitOutdated blocks until the Raft index of the last change to r.Object differs from r.Index, or
+// ctx is done.
 func (s *Store) WaitOutdated(ctx context.Context, r Read) {
 	for ctx.Err() == nil && s.Index(r.Object) == r.Index {
 		outdated, stop := s.Outdated(r)
@@ -98,7 +100,7 @@ func (ws *waiters) signal(objects ...string) {
 	}
 }
 
-// signalAll wakes all waiting callers. It is called when the state is replaced.
+// signalAll wakes all waiting callers. It is called when a snapshot restore replaces the state.
 func (ws *waiters) signalAll() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()

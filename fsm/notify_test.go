@@ -12,7 +12,7 @@ func TestOutdatedLeavesNoEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	for index := range 2 { // the objects are absent, so only index 0 is current
+	for index := range 2 { // the objects do not exist, so only a read at index 0 is up to date
 		outdated, stop := s.Outdated(Read{Object: ObjPolicies}, Read{Object: ObjUser("alice"), Index: uint64(index)})
 		if len(outdated) != index {
 			t.Errorf("index %d: %d signals", index, len(outdated))

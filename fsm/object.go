@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// object is a pointer to one of the types in the table below. Stored objects are shared with
-// readers and the cache, so they must be copied before they are modified.
+// object is a pointer to one of the types in the `stored` table below. Objects are shared with
+// readers and the cache, so copy an object before modifying it.
 type object any
 
 // indexed is implemented by objects that record the Raft index of their last change.
@@ -18,46 +18,51 @@ type indexed interface{ changed() uint64 }
 // storedKind is one kind of object in the store.
 type storedKind struct {
 	object   object // example value of the object's type
-	readable bool   // the object can appear in read sets; its type must implement indexed
-	uncached bool   // never cached, because it is looked up only once or only scanned
-	cold     bool   // cached on read but not on write, because it is rarely read soon
+	readable bool   // commands may list the object in Command.Reads; its type must implement indexed
+	uncached bool   // the object is never cached, because it is looked up only once or only scanned
+	cold     bool   // the object is cached when read but not when written, because reads rarely follow soon
 }
 
-// stored is the table of all object types, indexed by the part of the key before the first slash.
-// An object's name is its key on disk and in read sets. Each line's comment gives the rest of the
-// key. Numbers in keys are big-endian, so that they sort numerically, and hashes are hex.
+// stored is the table of all object types, indexed by the part of the database key before the first
+// slash. The comment on each line describes the rest of the key. Numbers in keys are big-endian, so
+// that they sort numerically. Hashes are hex-encoded. Throughout this package, an object's "name"
+// is its database key.
 //
-// To store a new type, add a line here. The database also contains the audit log
-// (internal/auditlog), the position and some counters (store.go).
+// To store a new type, add a line here. Besides these objects, the database contains the audit log
+// (internal/auditlog), the position of the last applied Raft entry, and some counters (store.go).
 var stored = map[string]storedKind{
-	"cluster":    {object: &Cluster{}, readable: true},
-	"level":      {object: &level{}},
-	"voters":     {object: &voters{}, readable: true},
-	"clock":      {object: &clockMark{}}, // last clock correction; clock/INDEX holds the value before the one at INDEX
+	"cluster": {object: &Cluster{}, readable: true},
+	"level":   {object: &level{}},
+	"voters":  {object: &voters{}, readable: true},
+	// The key "clock" holds the last clock correction. The key "clock/INDEX" holds the value that
+	// was replaced by the correction at that Raft index.
+	"clock":      {object: &clockMark{}},
 	"recovered":  {object: &Recovery{}},
 	"backup":     {object: &Backup{}},
 	"member":     {object: &Member{}, readable: true}, // key suffix: ID
 	"membership": {object: &Membership{}, readable: true},
 	"jointoken":  {object: &JoinToken{}, readable: true},  // key suffix: HASH
-	"givenup":    {object: &GivenUp{}},                    // key suffix: HASH of the node's key
+	"givenup":    {object: &Abandoned{}},                  // key suffix: HASH of the node's public key
 	"deal":       {object: &Deal{}},                       // key suffix: NUMBER
-	"checkpoint": {object: &Checkpoint{}, uncached: true}, // key suffix: SIZE
+	"checkpoint": {object: &Checkpoint{}, uncached: true}, // key suffix: SIZE of the audit log
 	"auditmarks": {object: &auditlog.Marks{}},
-	"signers":    {object: &signerSet{}}, // key suffix: tree SIZE from which the set of signers applies
+	"signers":    {object: &signerSet{}}, // key suffix: audit log SIZE from which these signers apply
 
-	"user":        {object: &User{}, readable: true},        // key suffix: NAME
-	"workload":    {object: &Workload{}, readable: true},    // key suffix: NAME
-	"roles":       {object: &roleSet{}, readable: true},     // key suffix: PRINCIPAL
-	"holder":      {object: &marker{}, uncached: true},      // key suffix: ROLE / PRINCIPAL
-	"generation":  {object: &revocationCount{}},             // key suffix: PRINCIPAL
-	"token":       {object: &storedToken{}, readable: true}, // key suffix: HASH
-	"secretid":    {object: &SecretID{}, readable: true},    // key suffix: HASH
-	"enrolment":   {object: &Enrollment{}, readable: true},  // key suffix: HASH
-	"certificate": {object: &Certificate{}, readable: true}, // key suffix: HASH of the key
+	"user":       {object: &User{}, readable: true},        // key suffix: NAME
+	"workload":   {object: &Workload{}, readable: true},    // key suffix: NAME
+	"roles":      {object: &roleSet{}, readable: true},     // key suffix: PRINCIPAL
+	"holder":     {object: &marker{}, uncached: true},      // key suffix: ROLE / PRINCIPAL
+	"generation": {object: &revocationCount{}},             // key suffix: PRINCIPAL
+	"token":      {object: &storedToken{}, readable: true}, // key suffix: HASH
+	"secretid":   {object: &SecretID{}, readable: true},    // key suffix: HASH
+	"enrolment":  {object: &Enrollment{}, readable: true},  // key suffix: HASH
+	// key suffix: HASH of the certificate's public key
+	"certificate": {object: &Certificate{}, readable: true},
 	"access":      {object: &Access{}, readable: true},
-	"origin":      {object: &Origin{}},                 // key of the credential that the Origin describes
-	"policy":      {object: &Policy{}, readable: true}, // key suffix: NAME
-	"policies":    {object: &changeMark{}, readable: true},
+	// key suffix: the database key of the credential that the Origin describes
+	"origin":   {object: &Origin{}},
+	"policy":   {object: &Policy{}, readable: true}, // key suffix: NAME
+	"policies": {object: &changeMark{}, readable: true},
 
 	"link":     {object: &Link{}, readable: true},     // key suffix: HASH
 	"passkeys": {object: &Passkeys{}, readable: true}, // key suffix: NAME of the user
@@ -76,24 +81,24 @@ var stored = map[string]storedKind{
 	"ssoaccount": {object: &SSOAccount{}, readable: true}, // key suffix: USER
 	"ssosubject": {object: &ssoSubject{}},                 // key suffix: HASH of issuer and subject
 
-	"vault":       {object: &Vault{}, readable: true},       // key suffix: NAME
-	"key":         {object: &keyHead{}, readable: true},     // key suffix: PURPOSE
-	"keygen":      {object: &WrappedKey{}},                  // key suffix: PURPOSE NUL GENERATION
-	"keyrotation": {object: &KeyRotation{}, readable: true}, // key suffix: NAME
-	"operators":   {object: &OperatorSet{}, readable: true}, // key suffix: "next" or "current"
-	"secret":      {object: &Secret{}, readable: true},      // key suffix: VAULT / PATH
-	"metadata":    {object: &Metadata{}, cold: true},        // key suffix: VAULT / PATH
-	"version":     {object: &storedVersion{}, cold: true},   // key suffix: VAULT / PATH NUL VERSION
-	"data":        {object: &EncryptedValue{}, cold: true},  // key suffix: VAULT / PATH NUL VERSION
+	"vault":       {object: &Vault{}, readable: true},        // key suffix: NAME
+	"key":         {object: &keyHead{}, readable: true},      // key suffix: PURPOSE
+	"keygen":      {object: &WrappedKey{}},                   // key suffix: PURPOSE NUL GENERATION
+	"keyrotation": {object: &KeyRotation{}, readable: true},  // key suffix: NAME
+	"operators":   {object: &KeyHolderSet{}, readable: true}, // key suffix: "next" or "current"
+	"secret":      {object: &Secret{}, readable: true},       // key suffix: VAULT / PATH
+	"metadata":    {object: &Metadata{}, cold: true},         // key suffix: VAULT / PATH
+	"version":     {object: &storedVersion{}, cold: true},    // key suffix: VAULT / PATH NUL VERSION
+	"data":        {object: &EncryptedValue{}, cold: true},   // key suffix: VAULT / PATH NUL VERSION
 
 	"rotation":       {object: &Rotation{}, readable: true}, // key suffix: VAULT / PATH
 	"rotations":      {object: &changeMark{}, readable: true},
-	"rotated":        {object: &RotationRecord{}, uncached: true},        // key suffix: VAULT / PATH NUL NUMBER
-	"pipeline":       {object: &Pipeline{}, readable: true},              // key suffix: VAULT / NAME
-	"pipelinemark":   {object: &pipelineMark{}},                          // key suffix: VAULT / NAME
-	"pipelineuser":   {object: &PipelineUser{}, readable: true},          // key suffix: VAULT / NAME / PRINCIPAL
-	"runner":         {object: &runner{}, readable: true},                // key suffix: PRINCIPAL
-	"sealrevocation": {object: &SealedValueRevocation{}, readable: true}, // key suffix: VAULT / PIPELINE / HASH
+	"rotated":        {object: &RotationRecord{}, uncached: true},              // key suffix: VAULT / PATH NUL NUMBER
+	"pipeline":       {object: &Pipeline{}, readable: true},                    // key suffix: VAULT / NAME
+	"pipelinemark":   {object: &pipelineMark{}},                                // key suffix: VAULT / NAME
+	"pipelineuser":   {object: &PipelineUser{}, readable: true},                // key suffix: VAULT / NAME / PRINCIPAL
+	"runner":         {object: &runner{}, readable: true},                      // key suffix: PRINCIPAL
+	"sealrevocation": {object: &EncryptedVariableRevocation{}, readable: true}, // key suffix: VAULT / PIPELINE / HASH
 
 	"leaserole":  {object: &LeaseRole{}, readable: true},             // key suffix: VAULT / NAME
 	"leaseterms": {object: &leaseTerms{}},                            // key suffix: REVISION
@@ -107,7 +112,7 @@ var stored = map[string]storedKind{
 	"upstream": {object: &Upstream{}, readable: true}, // key suffix: VAULT / NAME
 
 	"consumer":  {object: &consumer{}},               // key suffix: PRINCIPAL / ID
-	"consumers": {object: &consumerCount{}},          // no suffix: total count; PRINCIPAL: count for that principal
+	"consumers": {object: &consumerCount{}},          // key suffix: PRINCIPAL, or none for the total count
 	"using":     {object: &marker{}, uncached: true}, // key suffix: VAULT / PATH NUL PRINCIPAL / ID
 	"event":     {object: &Event{}},                  // key suffix: INDEX ORDINAL
 	"events":    {object: &eventMark{}},
@@ -152,19 +157,21 @@ func decodeObject(name string, data []byte) (object, error) {
 // marker is an empty object, used for index entries whose key holds all the information.
 type marker struct{}
 
-// changeMark holds the index of the last change to any object of a kind. A decision that depends on
-// all such objects puts the mark in its read set.
+// changeMark holds the Raft index of the last change to any object of one type, such as any policy.
+// A command that depends on all objects of that type lists the mark in Command.Reads, so that
+// concurrent changes are detected.
 type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
 
-// touchMark updates the changeMark with the given key.
+// touchMark sets the changeMark with the given database key to the current Raft index.
 func (t *tx) touchMark(name string) {
 	t.notable = true
 	t.put(name, &changeMark{Changed: t.index})
 }
 
-// remove deletes an object and updates its kind's changeMark.
+// remove deletes the named object, and updates the changeMark whose database key is the `mark`
+// argument.
 func (t *tx) remove(name, mark string) outcome {
 	if t.lookup(name) == nil {
 		return reject(CodeNotFound)
@@ -174,11 +181,13 @@ func (t *tx) remove(name, mark string) outcome {
 	return done()
 }
 
-// isSegment reports whether s is valid as one segment of a key. It only ensures that keys are
-// unambiguous; package api/name validates user-chosen names much more strictly.
+// isSegment reports whether s is valid as one slash-separated segment of a database key. It only
+// ensures that keys are unambiguous. Package api/name validates user-chosen names much more
+// strictly.
 func isSegment(s string) bool { return isPath(s) && !strings.Contains(s, "/") }
 
-// isPath reports whether s is valid as the last part of a key, which may contain slashes.
+// isPath reports whether s is valid as the last part of a database key. That part may contain
+// slashes.
 func isPath(s string) bool {
 	return s != "" && len(s) <= MaxName && utf8.ValidString(s) && strings.IndexByte(s, 0) < 0
 }

@@ -9,7 +9,7 @@ type Passkey struct {
 	Key        []byte // public key in PKIX form
 	RPID       string // relying party ID
 	Label      string
-	LinkBy     string // creator (Link.By) of the one-time link that added the passkey
+	LinkBy     string // who created the one-time link that was used to add the passkey (Link.By)
 	Created    int64
 }
 
@@ -23,18 +23,20 @@ type Passkeys struct {
 
 func (o *Passkeys) changed() uint64 { return o.Changed }
 
-// PasskeysSet replaces a user's passkeys, at most MaxPasskeys. The proposer must include
-// ObjPasskeys in its read set.
+// PasskeysSet replaces a user's passkeys with a list of at most MaxPasskeys. The command must list
+// the user's ObjPasskeys in Command.Reads, so that concurrent changes are detected.
 type PasskeysSet struct {
 	Passkeys Passkeys
-	Link     []byte // hash of the link that authorizes a new passkey; if empty, the list must shrink
+	// hash of the one-time link that authorizes adding a passkey; if empty, the list must shrink
+	Link []byte
 }
 
-// PasskeyUse prevents the replay of a passkey signature. Its request ID is derived from the signed
-// challenge, so a second use is a Duplicate.
+// PasskeyUse is a command that prevents the replay of a passkey signature. Its request ID is
+// derived from the signed challenge, so a second use of the signature is detected as a retry
+// (Result.Duplicate).
 type PasskeyUse struct{}
 
-// ObjPasskeys returns the key "passkeys/USER" of the passkeys of a user.
+// ObjPasskeys returns the database key of a user's passkeys, "passkeys/USER".
 func ObjPasskeys(user string) string { return "passkeys/" + user }
 
 // MACDomain implements MACed.

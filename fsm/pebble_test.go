@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// The compiler loads all fields and methods of imported types, including unexported ones. If any of
-// them mentions a Pebble type, importers of fsm build more slowly; see db.Pebble.
+// When a package imports fsm, the compiler loads all fields and methods of its types, including
+// unexported ones. If any of them mentions a Pebble type, every such package builds more slowly.
+// See db.Pebble.
 func TestTypesHidePebble(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {

@@ -6,74 +6,77 @@ import (
 	"strings"
 )
 
-// Pipeline defines which workloads can run a job, and which variables a run receives. Its
-// identities and references grant access. One MAC covers the whole pipeline, so every change
-// replaces all of it.
+// Pipeline defines which workloads can run a job, and which variables each run receives. A workload
+// that is listed in Identities gets access to the secrets that the Variables field refers to. One
+// MAC covers the whole pipeline, so every change replaces the whole object.
 type Pipeline struct {
 	Vault, Name string
-	Identities  []string           // sorted workload principals ("workload/x"); each can run only one pipeline
-	Variables   []PipelineVariable // sorted by name
-	Keys        []PipelineKey      // oldest first; new variables are encrypted to the last one
-	// Offline is the number of seconds for which a machine may cache values in order to start runs
-	// while the cluster is down. 0 disables that.
+	// sorted principals such as "workload/x"; a workload can belong to only one pipeline
+	Identities []string
+	Variables  []PipelineVariable // sorted by name
+	Keys       []PipelineKey      // oldest first; new variables are encrypted to the newest key
+	// Offline is how many seconds a machine may cache the variables' values, so that it can start
+	// runs while the cluster is down. Zero disables caching.
 	Offline uint32
 	Created int64
 	MAC     []byte
 	Changed uint64
 }
 
-// PipelineVariable is one variable of a run. If Reference and SealedValue are both empty, the job
-// supplies the encrypted variable from its own configuration.
+// PipelineVariable is one variable that a pipeline's runs receive. If Reference and Encrypted are
+// both empty, the job supplies an encrypted variable from its own configuration.
 type PipelineVariable struct {
-	Name        string
-	Reference   string // hizo://VAULT/PATH#FIELD, or a lease reference
-	SealedValue []byte // an encrypted variable stored with the pipeline
+	Name      string
+	Reference string // a secret reference (hizo://VAULT/PATH#FIELD), or a reference to a lease role
+	Encrypted []byte // an encrypted variable stored with the pipeline
 }
 
-// PipelineKey is a key pair to which variables are encrypted. The private key is derived from the
-// keyring and Salt, and is never stored.
+// PipelineKey is a key pair for encrypting a pipeline's variables. The private key is never stored.
+// It is derived from Salt and a key in the cluster's keyring.
 type PipelineKey struct {
 	ID         []byte // the first 16 bytes of the SHA-256 of the public key
 	Salt       []byte
-	Generation uint32 // generation of the keyring's "pipeline" key
+	Generation uint32 // generation of the keyring key "pipeline" from which this key is derived
 	Created    int64
 	Until      int64 // when the key expires; 0 for the current key
 }
 
-// PipelinePut creates a pipeline if Create is set, and otherwise replaces it. A replacement has the
-// existing pipeline in its read set.
+// PipelinePut creates a pipeline if Create is set, and otherwise replaces it. A command that
+// replaces a pipeline lists the existing pipeline in Command.Reads, so that concurrent changes are
+// detected.
 type PipelinePut struct {
 	Pipeline Pipeline
 	Create   bool
 }
 
-// PipelineDelete removes a pipeline with its keys and revocations. Variables encrypted for it can
-// never be decrypted again.
+// PipelineDelete removes a pipeline, its keys and its list of revoked variables. Variables that
+// were encrypted for the pipeline can never be decrypted again.
 type PipelineDelete struct{ Vault, Name string }
 
-// SealedValueRevocation revokes one encrypted variable. It is also the command that stores the
-// revocation.
-type SealedValueRevocation struct {
+// EncryptedVariableRevocation records that one encrypted variable is revoked. It can also be
+// applied as a command, which stores the revocation.
+type EncryptedVariableRevocation struct {
 	Vault, Pipeline string
 	Digest          []byte // SHA-256 of the encrypted variable
 	By              string
-	Expires         int64 // expiry of the encrypted variable; 0: unknown
+	Expires         int64 // when the encrypted variable expires; 0 if unknown
 	Created         int64
 	MAC             []byte
 	Changed         uint64
 }
 
-// Injection releases the variables of one run. It releases the ciphertexts of Refs as ReadVersions
-// does, and audits the decryption of SealedValues. The command must have one Audit per reference,
-// followed by one per encrypted variable, at most MaxRefs in all.
+// Injection is the command that reads the variables for one run of a pipeline. It returns the
+// ciphertexts of the secrets in Refs, as ReadVersions does, and audits the decryption of
+// EncryptedVariables. The command must have one Audit per reference, followed by one per encrypted
+// variable, at most MaxRefs in all.
 type Injection struct {
-	Vault, Pipeline string
-	Refs            []Ref
-	SealedValues    [][]byte // digests of the encrypted variables
+	Vault, Pipeline    string
+	Refs               []Ref
+	EncryptedVariables [][]byte // digests of the encrypted variables
 }
 
-// runner is the index from a workload to its pipeline. It grants nothing: the pipeline itself must
-// list the workload.
+// runner is an index entry that maps a workload to its pipeline. It grants no access by itself: the
+// pipeline must also list the workload.
 type runner struct {
 	Vault, Name string
 	Changed     uint64
@@ -81,23 +84,25 @@ type runner struct {
 
 // Limits of pipelines.
 const (
-	MaxPipelines          = 2000
-	MaxPipelineIdentities = 64
-	MaxPipelineVariables  = 512 // maximum per pipeline
-	MaxPipelineKeys       = 16
-	MaxPipelineSealed     = 256 << 10 // total bytes of encrypted variables per pipeline
-	MaxSealRevocations    = 4096      // maximum per pipeline
-	MaxPipelineOffline    = 24 * 3600 // seconds
+	MaxPipelines           = 2000
+	MaxPipelineIdentities  = 64
+	MaxPipelineVariables   = 512 // maximum per pipeline
+	MaxPipelineKeys        = 16
+	MaxPipelineEncrypted   = 256 << 10 // total bytes of encrypted variables per pipeline
+	MaxVariableRevocations = 4096      // maximum per pipeline
+	MaxPipelineOffline     = 24 * 3600 // upper bound of Pipeline.Offline, in seconds
 )
 
-// ObjPipeline returns the key "pipeline/VAULT/NAME" of a pipeline.
+// ObjPipeline returns the database key of a pipeline, "pipeline/VAULT/NAME".
 func ObjPipeline(vault, name string) string { return "pipeline/" + vault + "/" + name }
 
-// ObjRunner returns the key of the index entry that maps a principal to the pipeline that it runs.
+// ObjRunner returns the database key of the index entry that maps a workload principal to its
+// pipeline.
 func ObjRunner(principal string) string { return "runner/" + principal }
 
-// ObjSealedValueRevocation returns the key of the revocation of an encrypted variable.
-func ObjSealedValueRevocation(vault, pipeline string, digest []byte) string {
+// ObjEncryptedVariableRevocation returns the database key under which an encrypted variable's
+// revocation is stored.
+func ObjEncryptedVariableRevocation(vault, pipeline string, digest []byte) string {
 	return revocationPrefix(vault, pipeline) + hex.EncodeToString(digest)
 }
 
@@ -105,18 +110,18 @@ func revocationPrefix(vault, pipeline string) string {
 	return "sealrevocation/" + vault + "/" + pipeline + "/"
 }
 
-func (o *Pipeline) changed() uint64              { return o.Changed }
-func (o *runner) changed() uint64                { return o.Changed }
-func (o *SealedValueRevocation) changed() uint64 { return o.Changed }
+func (o *Pipeline) changed() uint64                    { return o.Changed }
+func (o *runner) changed() uint64                      { return o.Changed }
+func (o *EncryptedVariableRevocation) changed() uint64 { return o.Changed }
 
 // MACDomain implements MACed.
 func (Pipeline) MACDomain() string { return "hizo/mac/pipeline/1" }
 
-// MACBody implements MACed. It covers all grants and keys.
+// MACBody implements MACed. It covers the pipeline's workloads, variables and keys.
 func (p Pipeline) MACBody() []byte {
 	t := tuple(nil).text(p.Vault).text(p.Name).texts(p.Identities).number(uint64(len(p.Variables)))
 	for _, v := range p.Variables {
-		t = t.text(v.Name).text(v.Reference).bytes(v.SealedValue)
+		t = t.text(v.Name).text(v.Reference).bytes(v.Encrypted)
 	}
 	t = t.number(uint64(len(p.Keys)))
 	for _, k := range p.Keys {
@@ -126,14 +131,15 @@ func (p Pipeline) MACBody() []byte {
 }
 
 // MACDomain implements MACed.
-func (SealedValueRevocation) MACDomain() string { return "hizo/mac/sealrevocation/1" }
+func (EncryptedVariableRevocation) MACDomain() string { return "hizo/mac/sealrevocation/1" }
 
 // MACBody implements MACed. It covers the whole revocation.
-func (r SealedValueRevocation) MACBody() []byte {
+func (r EncryptedVariableRevocation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Pipeline).bytes(r.Digest).text(r.By).number(uint64(r.Expires))
 }
 
-// PipelineOf returns the pipeline that a principal runs.
+// PipelineOf returns the pipeline that lists the given workload principal, and whether there is
+// one.
 func (s *Store) PipelineOf(principal string) (Pipeline, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -145,13 +151,13 @@ func (s *Store) PipelineOf(principal string) (Pipeline, bool) {
 	return Pipeline{}, false
 }
 
-// Pipeline returns a pipeline.
+// Pipeline returns the named pipeline, and whether it exists.
 func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 	return read[Pipeline](s, ObjPipeline(vault, name))
 }
 
 // Pipelines lists up to limit pipelines of a vault, or of all vaults if vault is "". They are
-// sorted by "VAULT/NAME". The after argument, in the same form, is the exclusive start of the page.
+// sorted by "VAULT/NAME". The list starts after the "VAULT/NAME" given in the `after` argument.
 func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	prefix, from := "pipeline/", ""
 	if vault != "" {
@@ -170,9 +176,10 @@ func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	return out
 }
 
-// SealedValueRevocations lists the revoked encrypted variables of a pipeline by digest.
-func (s *Store) SealedValueRevocations(vault, pipeline string) []SealedValueRevocation {
-	return list[SealedValueRevocation](s, revocationPrefix(vault, pipeline))
+// EncryptedVariableRevocations returns the revoked encrypted variables of a pipeline, sorted by
+// digest.
+func (s *Store) EncryptedVariableRevocations(vault, pipeline string) []EncryptedVariableRevocation {
+	return list[EncryptedVariableRevocation](s, revocationPrefix(vault, pipeline))
 }
 
 // Key returns the pipeline key with the given ID.
@@ -208,11 +215,11 @@ func (p *Pipeline) valid() bool {
 			return false
 		}
 	}
-	sealed := 0
+	encrypted := 0
 	for i := range p.Variables {
 		v := &p.Variables[i]
-		if sealed += len(v.SealedValue); !isSegment(v.Name) ||
-			v.Reference != "" && (len(v.SealedValue) > 0 || !isPath(v.Reference)) ||
+		if encrypted += len(v.Encrypted); !isSegment(v.Name) ||
+			v.Reference != "" && (len(v.Encrypted) > 0 || !isPath(v.Reference)) ||
 			i > 0 && p.Variables[i-1].Name >= v.Name {
 			return false
 		}
@@ -223,7 +230,7 @@ func (p *Pipeline) valid() bool {
 			return false
 		}
 	}
-	return sealed <= MaxPipelineSealed
+	return encrypted <= MaxPipelineEncrypted
 }
 
 func (b *PipelinePut) apply(t *tx) outcome {
@@ -260,7 +267,7 @@ func (b *PipelinePut) apply(t *tx) outcome {
 		case r == nil:
 			t.put(ObjRunner(id), &runner{Vault: p.Vault, Name: p.Name, Changed: t.index})
 		case r.Vault != p.Vault || r.Name != p.Name:
-			return reject(CodeExists) // a workload runs one pipeline at most
+			return reject(CodeExists) // a workload can belong to only one pipeline
 		}
 	}
 	p.Created, p.Changed = have.Created, t.index
@@ -282,7 +289,7 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	}
 	t.revokeLeases(LeasesOfPipeline, b.Vault+"/"+b.Name)
 	for name, o := range t.scan(revocationPrefix(b.Vault, b.Name)) {
-		if r := o.(*SealedValueRevocation); r.Expires != 0 {
+		if r := o.(*EncryptedVariableRevocation); r.Expires != 0 {
 			t.clearExpiry(r.Expires, name)
 		}
 		t.del(name)
@@ -298,21 +305,21 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 
 // apply revokes an encrypted variable permanently. To keep using the value, its owner must encrypt
 // it again.
-func (b *SealedValueRevocation) apply(t *tx) outcome {
+func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
 		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjPipeline(b.Vault, b.Pipeline)) == nil {
 		return reject(CodeNotFound)
 	}
-	name := ObjSealedValueRevocation(b.Vault, b.Pipeline, b.Digest)
+	name := ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, b.Digest)
 	if t.lookup(name) != nil {
 		return reject(CodeExists)
 	}
 	if b.Expires != 0 && b.Expires <= t.time {
 		return reject(CodeExpired)
 	}
-	if len(all[SealedValueRevocation](t, revocationPrefix(b.Vault, b.Pipeline))) >= MaxSealRevocations {
+	if len(all[EncryptedVariableRevocation](t, revocationPrefix(b.Vault, b.Pipeline))) >= MaxVariableRevocations {
 		return reject(CodeLimit)
 	}
 	r := *b
@@ -324,9 +331,9 @@ func (b *SealedValueRevocation) apply(t *tx) outcome {
 	return done()
 }
 
-// apply releases either all of the run's variables or none.
+// apply returns all variables of the pipeline run, or none if any of them is unavailable.
 func (b *Injection) apply(t *tx) outcome {
-	n := len(b.Refs) + len(b.SealedValues)
+	n := len(b.Refs) + len(b.EncryptedVariables)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
 		return reject(CodeInvalid)
 	}
@@ -335,29 +342,30 @@ func (b *Injection) apply(t *tx) outcome {
 		codes[i] = CodeOK
 	}
 	pipeline := t.lookup(ObjPipeline(b.Vault, b.Pipeline)) != nil
-	for i, digest := range b.SealedValues {
+	for i, digest := range b.EncryptedVariables {
 		switch {
 		case !pipeline:
 			codes[len(b.Refs)+i] = CodeNotFound
-		case t.lookup(ObjSealedValueRevocation(b.Vault, b.Pipeline, digest)) != nil:
+		case t.lookup(ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, digest)) != nil:
 			codes[len(b.Refs)+i] = CodeDenied
 		}
 	}
 	return t.release(b.Refs, codes, t.resolve)
 }
 
-// PipelineUser allows a user to run a pipeline with their own login. It is separate from Pipeline
-// because Apply must remove the grant when the user is disabled, and cannot recompute the
-// pipeline's MAC. Deleting the pipeline also removes it.
+// PipelineUser allows a user to run a pipeline with their own login. Apply removes the permission
+// when the user is disabled or the pipeline is deleted. The permission is not stored in the
+// Pipeline object, because removing it would invalidate the pipeline's MAC, and Apply has no key to
+// compute a new MAC.
 type PipelineUser struct {
 	Vault, Pipeline string
-	Principal       string // "user/alice"
+	Principal       string // for example "user/alice"
 	MAC             []byte
 	Changed         uint64
 }
 
-// PipelineUsersSet allows users to run a pipeline. With Remove, it withdraws that permission and
-// revokes the leases of their runs.
+// PipelineUsersSet allows users to run a pipeline. If Remove is set, it instead removes that
+// permission, and revokes the leases created by those users' runs of the pipeline.
 type PipelineUsersSet struct {
 	Users  []PipelineUser
 	Remove bool
@@ -368,7 +376,7 @@ const MaxPipelineUsers = 256
 
 const prefixPipelineUser = "pipelineuser/"
 
-// ObjPipelineUser returns the key of a user's permission to run a pipeline.
+// ObjPipelineUser returns the database key of a user's permission to run a pipeline.
 func ObjPipelineUser(vault, pipeline, principal string) string {
 	return prefixPipelineUser + vault + "/" + pipeline + "/" + principal
 }
@@ -459,8 +467,8 @@ func (v *verifier) checkPipelines() {
 			}
 		case *runner:
 			runners--
-		case *SealedValueRevocation:
-			if name != ObjSealedValueRevocation(o.Vault, o.Pipeline, o.Digest) ||
+		case *EncryptedVariableRevocation:
+			if name != ObjEncryptedVariableRevocation(o.Vault, o.Pipeline, o.Digest) ||
 				v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil {
 				v.reportf("revocation %q belongs to no pipeline", name)
 			}

@@ -17,20 +17,20 @@ func (w *fixture) pipeline(p fsm.Pipeline, create bool) fsm.Command {
 	return w.do(&fsm.PipelinePut{Pipeline: p, Create: create})
 }
 
-func (w *fixture) revokeSeal(pipeline, seal string, expires int64) fsm.Command {
-	return w.do(&fsm.SealedValueRevocation{
-		Vault: "ml", Pipeline: pipeline, Digest: fsmtest.HashOf(seal), By: "user/alice", Expires: expires,
+func (w *fixture) revokeEncrypted(pipeline, encrypt string, expires int64) fsm.Command {
+	return w.do(&fsm.EncryptedVariableRevocation{
+		Vault: "ml", Pipeline: pipeline, Digest: fsmtest.HashOf(encrypt), By: "user/alice", Expires: expires,
 	})
 }
 
-func (w *fixture) inject(pipeline string, refs []fsm.Ref, seals ...string) fsm.Command {
+func (w *fixture) inject(pipeline string, refs []fsm.Ref, variables ...string) fsm.Command {
 	body := fsm.Injection{Vault: "ml", Pipeline: pipeline, Refs: refs}
-	for _, s := range seals {
-		body.SealedValues = append(body.SealedValues, fsmtest.HashOf(s))
+	for _, s := range variables {
+		body.EncryptedVariables = append(body.EncryptedVariables, fsmtest.HashOf(s))
 	}
 	c := w.Command("workload/train", "inject", "ml/db", &body)
 	c.Audits = nil
-	for range len(refs) + len(seals) {
+	for range len(refs) + len(variables) {
 		c.Audits = append(c.Audits, fsm.Audit{Action: "inject", Resource: "ml/db", Decision: fsm.Allowed})
 	}
 	return c
@@ -47,7 +47,7 @@ func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
 	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "other", "eval", "train"), true))
 	if _, ok := w.s.PipelineOf("workload/eval"); ok {
-		t.Error("a refused pipeline left a runner behind")
+		t.Error("a rejected pipeline left a runner behind")
 	}
 	if p, ok := w.s.PipelineOf("workload/train"); !ok || p.Name != "train" {
 		t.Errorf("workload/train runs %+v", p)
@@ -96,12 +96,12 @@ func TestMalformedPipelines(t *testing.T) {
 		"two variables":    func(p *fsm.Pipeline) { p.Variables = []fsm.PipelineVariable{{Name: "A"}, {Name: "A"}} },
 		"nameless":         func(p *fsm.Pipeline) { p.Variables = []fsm.PipelineVariable{{}} },
 		"both kinds": func(p *fsm.Pipeline) {
-			p.Variables = []fsm.PipelineVariable{{Name: "A", Reference: "hizo://", SealedValue: []byte("x")}}
+			p.Variables = []fsm.PipelineVariable{{Name: "A", Reference: "hizo://", Encrypted: []byte("x")}}
 		},
 		"offline for long":   func(p *fsm.Pipeline) { p.Offline = fsm.MaxPipelineOffline + 1 },
 		"too many variables": func(p *fsm.Pipeline) { p.Variables = many(fsm.MaxPipelineVariables + 1) },
-		"too much sealed": func(p *fsm.Pipeline) {
-			p.Variables = []fsm.PipelineVariable{{Name: "A", SealedValue: make([]byte, fsm.MaxPipelineSealed+1)}}
+		"too much encrypted": func(p *fsm.Pipeline) {
+			p.Variables = []fsm.PipelineVariable{{Name: "A", Encrypted: make([]byte, fsm.MaxPipelineEncrypted+1)}}
 		},
 	} {
 		p := fsmtest.Pipeline("ml", "train", "train")
@@ -114,7 +114,7 @@ func TestMalformedPipelines(t *testing.T) {
 	w.ok(w.pipeline(p, true))
 }
 
-func TestRevokedSealsAreNotReleased(t *testing.T) {
+func TestRevokedVariablesAreNotReleased(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.workload("train"), w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
 	db := []fsm.Ref{{Vault: "ml", Path: "db"}}
@@ -125,32 +125,32 @@ func TestRevokedSealsAreNotReleased(t *testing.T) {
 		t.Error("the record does not name the version")
 	}
 	checked := w.inject("train", nil, "a")
-	checked.Reads = w.reads(fsm.ObjSealedValueRevocation("ml", "train", fsmtest.HashOf("a")))
-	w.ok(w.revokeSeal("train", "a", w.Now()+1000))
+	checked.Reads = w.reads(fsm.ObjEncryptedVariableRevocation("ml", "train", fsmtest.HashOf("a")))
+	w.ok(w.revokeEncrypted("train", "a", w.Now()+1000))
 	w.want(fsm.CodeSuperseded, checked)
 	w.want(fsm.CodeDenied, w.inject("train", nil, "a"))
 	if r := w.want(fsm.CodeDenied, w.inject("train", db, "b", "a")); r.Value != nil {
 		t.Error("a value was released beside a revoked one")
 	}
-	if d := w.leaf(w.s.AuditSize() - 3).Detail; d != "withheld: another reference of the request was refused" {
+	if d := w.leaf(w.s.AuditSize() - 3).Detail; d != "withheld: another reference of the request was rejected" {
 		t.Errorf("the reference's record says %q", d)
 	}
 	w.want(fsm.CodeOK, w.inject("train", nil, "b"))
-	w.want(fsm.CodeExists, w.revokeSeal("train", "a", 0))
-	w.want(fsm.CodeNotFound, w.revokeSeal("other", "a", 0))
+	w.want(fsm.CodeExists, w.revokeEncrypted("train", "a", 0))
+	w.want(fsm.CodeNotFound, w.revokeEncrypted("other", "a", 0))
 	w.want(fsm.CodeNotFound, w.inject("other", nil, "a"))
 	w.want(fsm.CodeInvalid, w.inject("train", nil))
-	w.want(fsm.CodeExpired, w.revokeSeal("train", "c", w.Now()-1))
-	w.ok(w.revokeSeal("train", "b", 0))
-	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 2 {
+	w.want(fsm.CodeExpired, w.revokeEncrypted("train", "c", w.Now()-1))
+	w.ok(w.revokeEncrypted("train", "b", 0))
+	if n := len(w.s.EncryptedVariableRevocations("ml", "train")); n != 2 {
 		t.Errorf("%d revocations", n)
 	}
-	w.later(3_000) // the revocation is deleted once the variable has expired
-	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 1 {
+	w.later(3_000) // the revocation record is deleted once the encrypted variable has expired
+	if n := len(w.s.EncryptedVariableRevocations("ml", "train")); n != 1 {
 		t.Errorf("%d revocations after one has expired", n)
 	}
 	w.ok(w.do(&fsm.PipelineDelete{Vault: "ml", Name: "train"}))
-	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 0 {
+	if n := len(w.s.EncryptedVariableRevocations("ml", "train")); n != 0 {
 		t.Errorf("%d revocations of a pipeline that is gone", n)
 	}
 }

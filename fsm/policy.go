@@ -18,10 +18,11 @@ type PolicyPut struct{ Policy Policy }
 // PolicyDelete removes a policy.
 type PolicyDelete struct{ Name string }
 
-// ObjPolicy returns the key "policy/NAME" of one policy.
+// ObjPolicy returns the database key of a policy, "policy/NAME".
 func ObjPolicy(name string) string { return "policy/" + name }
 
-// ObjPolicies is the key of an object that changes whenever any policy is stored or deleted.
+// ObjPolicies is the database key of an object that changes whenever any policy is stored or
+// deleted.
 const ObjPolicies = "policies"
 
 // MACDomain implements MACed.
@@ -30,10 +31,10 @@ func (Policy) MACDomain() string { return "hizo/mac/policy/1" }
 // MACBody implements MACed. It covers name, text and author.
 func (p Policy) MACBody() []byte { return tuple(nil).text(p.Name).text(p.Text).text(p.By) }
 
-// Policy returns one policy.
+// Policy returns the named policy, and whether it exists.
 func (s *Store) Policy(name string) (Policy, bool) { return read[Policy](s, ObjPolicy(name)) }
 
-// Policies lists all policies by name.
+// Policies returns all policies, sorted by name.
 func (s *Store) Policies() []Policy { return list[Policy](s, ObjPolicy("")) }
 
 func (b *PolicyPut) apply(t *tx) outcome {

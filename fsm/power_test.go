@@ -10,8 +10,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// All nodes lose power at once. Each must have its peers' keys on disk, because only its peers can
-// tell it how much of the log is committed.
+// All nodes lose power at once. A restarted node learns from its peers how much of its log is
+// committed, and it needs their keys to talk to them. So the members' keys must be in the state on
+// disk, not only in the log.
 func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: disk})
@@ -39,8 +40,8 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	}
 }
 
-// A failed flush halts the node. The entries are only in memory, and a retry could succeed without
-// writing them.
+// A failed flush halts the node. Retrying would be unsafe: the entries exist only in memory, and
+// the retry could report success without writing them.
 func TestFailedFlushHalts(t *testing.T) {
 	met, first := 0, ""
 	for n := 1; ; n++ {

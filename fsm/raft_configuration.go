@@ -11,10 +11,11 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// StoreConfiguration implements raft.ConfigurationStore. It stores the configuration as node-local
-// data for offline tools, and replicates its voters as ObjVoters. It does not advance the position,
-// because Raft does not pass the term. After a restart, Raft may replay configurations that are
-// older than the state.
+// StoreConfiguration implements raft.ConfigurationStore. It stores the Raft configuration as
+// node-local data for offline tools. It also stores the list of voters in the replicated state,
+// under ObjVoters. It does not advance the store's Position, because a position needs the entry's
+// term, which Raft does not provide here. After a restart, Raft may call this method again with
+// configurations that were already applied.
 func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuration) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -44,8 +45,9 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 	s.wake()
 }
 
-// Configuration returns Raft's newest configuration and its index, which is 0 if there is none. It
-// returns ErrMalformed for a truncated value, or an error if the store is closed or unreadable.
+// Configuration returns the newest Raft configuration and its log index. The index is 0 if no
+// configuration is stored. Configuration returns ErrMalformed for a truncated value, or another
+// error if the store is closed or unreadable.
 func (s *Store) Configuration() (raft.Configuration, uint64, error) {
 	d := s.acquire()
 	if d == nil {

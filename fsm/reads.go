@@ -5,9 +5,12 @@ import "context"
 // All reads return committed state. The results share memory with the store and must not be
 // modified.
 //
-// A read set must contain the index that belongs to the value the decision was based on. Take it
-// from the value's Changed field, or call Index before reading the value. An index that is too old
-// only causes a retry, but one that is too new would let a stale decision pass.
+// A command's read set (Command.Reads) lists the objects that were read to authorize and prepare
+// the command. Each object is listed with the Raft index of its last change, and Apply rejects the
+// command if the object has changed since. The listed index must not be newer than the value that
+// was read. Take the index from the value's Changed field, or call Index before reading the value.
+// An index that is too old only causes a retry, but an index that is too new would let a command
+// based on stale data succeed.
 
 // Position returns the position of the last applied entry.
 func (s *Store) Position() Position {
@@ -23,8 +26,8 @@ func (s *Store) Time() int64 {
 	return s.time
 }
 
-// Index returns the Raft index of the last change to an object, or 0 if it is absent or revoked.
-// The object must be of a kind that read sets can contain.
+// Index returns the Raft index of the last change to an object, or 0 if the object is absent or
+// revoked. The object's type must be marked as readable in the `stored` table.
 func (s *Store) Index(object string) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -44,9 +47,10 @@ func indexOf(f finder, name string) uint64 {
 // request handlers should prefer Outdated.
 func (s *Store) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Notable is like Changed, but for background tasks. Entries with only routine commands
-// (Kind.Routine) close the channel at most once per second of cluster time, so that a busy node
-// does not wake those tasks for every request.
+// Notable is like Changed, but closes its channel less often, and is meant for background tasks.
+// Entries that contain only frequent commands (Kind.Routine) close the channel at most once per
+// second of cluster time. A busy node therefore does not wake its background tasks for every
+// request.
 func (s *Store) Notable() <-chan struct{} { return s.notable.wait() }
 
 // Emitted is like Notable, but its channel is also closed by every entry that emits events.
@@ -59,8 +63,9 @@ func (s *Store) wake() {
 	s.emitted.fire()
 }
 
-// WaitApplied blocks until the entry at index is applied. Take index from a Result, because Raft
-// also has entries that never reach the store. Its only error is context.Cause(ctx).
+// WaitApplied blocks until the Raft entry with the given index is applied. Pass an index from a
+// Result. The store never sees Raft's internal entries, so waiting for the index of such an entry
+// would block until the next command is applied. The only possible error is context.Cause(ctx).
 func (s *Store) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := s.Changed()

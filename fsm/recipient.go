@@ -8,54 +8,60 @@ import (
 	"time"
 )
 
-// A recipient is a principal that received a secret value but, unlike a consumer, does not report
-// which version it uses. If the value was released with an expiry, a rotation keeps the value valid
-// until then. Otherwise the rotation can only report the recipient's name.
+// A recipient is a principal that received a secret value. Unlike a registered consumer, a
+// recipient does not report which version it is using. If the recipient declared how long it will
+// use the value (the expiry), a rotation keeps the value valid until then. Otherwise a rotation
+// cannot wait for the recipient, and only reports that the recipient may still use the old value.
 //
 // On disk:
 //
-//	recipients/ VAULT / PATH     Recipients; only of secrets that have had a rotation or were released with an expiry
+//	recipients/ VAULT / PATH     Recipients
+//
+// The object exists only for secrets that have had a rotation configured, or were read with an
+// expiry.
 
-// Delivery releases values as Injection does, and records the command's principal as their
-// recipient.
+// Delivery reads secret values as Injection does, and also records the caller as a recipient of
+// those values.
 type Delivery struct {
 	Injection Injection
-	// Lifetime, in ms and at most MaxLifetime, declares that the values are used until Result.Time
-	// + Lifetime. 0 means unknown. With a lifetime, no reference can pin a version, because a
-	// recipient could otherwise keep an old value valid forever.
+	// Lifetime is how long after Result.Time the caller will use the values, in ms. It is at most
+	// MaxLifetime, and 0 means unknown. If Lifetime is set, references must not name a specific
+	// version. Otherwise a caller could keep an old value valid forever by requesting it again and
+	// again.
 	Lifetime int64
-	// Consumer is true if the process also registers as a consumer. In that case it is recorded as
-	// a recipient only for references that pin a version.
+	// Consumer is true if the calling process also registers as a consumer, and so reports which
+	// versions it uses. The caller is then recorded as a recipient only for references that name a
+	// specific version.
 	Consumer bool
 }
 
-// Recipient aggregates the releases of one secret to one principal. Releases with and without an
-// expiry have separate entries.
+// Recipient summarizes one principal's reads of one secret. Reads with a declared expiry
+// (Delivery.Lifetime) and reads without one are counted in separate entries.
 type Recipient struct {
-	Principal   string // empty for the entry that aggregates principals beyond MaxRecipients
-	Version     uint32 // the newest version that was released
-	Count       uint64 // number of releases
-	First, Last int64  // cluster time of the first and the last release
-	Until       int64  // latest promised expiry, in cluster time; 0: unknown
+	Principal   string // empty in the overflow entry, which combines all principals beyond MaxRecipients
+	Version     uint32 // newest secret version that the principal received
+	Count       uint64 // number of reads
+	First, Last int64  // cluster times of the first and the last read
+	Until       int64  // cluster time until which the value must stay valid for this recipient; 0 if unknown
 }
 
 // RecipientList holds the principals that received a secret between two rotations.
 type RecipientList struct {
-	Since   int64       // releases before this cluster time may be missing; 0: the list is complete
+	Since   int64       // reads before this cluster time may be missing; 0 if the list is complete
 	Entries []Recipient // up to MaxRecipients named entries, plus two overflow entries
 }
 
 // Recipients holds the recipients of one secret.
 type Recipients struct {
-	Promoted uint32        // version that the last rotation made current; 0: none
-	Current  RecipientList // recipients of version Promoted and later versions
-	Old      RecipientList // recipients of the value that version Promoted replaced
+	Promoted uint32        // secret version that the last rotation made current; 0 if there was no rotation
+	Current  RecipientList // recipients of the Promoted version or a later version
+	Old      RecipientList // recipients of the value that the last rotation replaced
 }
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
 
-// add records one release. It copies the list that it changes, so r may be a shallow copy of a
-// stored object.
+// add records that a principal received a secret version. It copies the list that it changes, so r
+// may be a shallow copy of a stored object.
 func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	l := &r.Current
 	if version < r.Promoted {
@@ -78,27 +84,29 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) {
 		at), max(e.Until, until)
 }
 
-// addStale records a stale consumer as a recipient. The consumer never deregistered, so its process
-// may still be running.
+// addStale records a consumer as a recipient if the consumer's registration has expired. The
+// consumer never deregistered, so its process may still be using the secret.
 func (r *Recipients) addStale(c Consumer, now int64) {
 	if c.Expires <= now && c.Version != 0 {
 		r.add(c.Principal, c.Version, c.Since, 0)
 	}
 }
 
-// promisedUntil returns the cluster time until which the value that a rotation attempt replaced
-// must stay valid, or 0.
+// promisedUntil returns the cluster time until which the secret's old value must stay valid after
+// the given rotation attempt. It returns 0 if no recipient of the old value declared an expiry.
 func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
-			// An expiry beyond MaxLifetime dates from before a clock correction.
+			// Cap the expiry at MaxLifetime after the new version became current. A later expiry is
+			// possible only if cluster time was wrong when the expiry was recorded.
 			until = max(until, min(e.Until, a.Promoted+millis(MaxLifetime))+millis(LifetimeMargin))
 		}
 	}
 	return until
 }
 
-// Recipients returns the principals that received a secret, including its stale consumers.
+// Recipients returns the principals that received a secret. It includes consumers whose
+// registration has expired.
 func (s *Store) Recipients(vault, path string) Recipients {
 	now := s.Time()
 	r, ok := read[Recipients](s, objRecipients(vault, path))
@@ -111,9 +119,9 @@ func (s *Store) Recipients(vault, path string) Recipients {
 	return r
 }
 
-// PromisedUntil returns the cluster time, in Unix milliseconds, until which the value that a
-// rotation replaced must stay valid: its latest promised expiry plus LifetimeMargin. It returns 0
-// if the value was never released with an expiry.
+// PromisedUntil returns the cluster time, in Unix milliseconds, until which a rotated secret's old
+// value must stay valid. That time is the latest expiry declared by a recipient of the value, plus
+// LifetimeMargin. PromisedUntil returns 0 if no recipient declared an expiry.
 func (s *Store) PromisedUntil(r *Rotation) int64 {
 	given, _ := read[Recipients](s, objRecipients(r.Vault, r.Path))
 	return given.promisedUntil(&r.Attempt)
@@ -134,10 +142,10 @@ func (b *Delivery) apply(t *tx) outcome {
 		until = t.time + b.Lifetime
 		out.note = "end date " + timeText(until)
 	}
-	noted := map[Ref]bool{} // several fields of one version count as one release
+	noted := map[Ref]bool{} // references to several fields of one secret version count as one read
 	for i, ref := range b.Injection.Refs {
-		// Record an expiry even if the secret has no rotation, because one may be configured before
-		// the expiry.
+		// A read with an expiry is recorded even if the secret has no rotation, because a rotation
+		// may be configured before that expiry.
 		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
@@ -153,7 +161,8 @@ func (b *Delivery) apply(t *tx) outcome {
 
 func timeText(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// tracksRecipients reports whether releases of a secret are recorded even if they have no expiry.
+// tracksRecipients reports whether the recipients of a secret are recorded even if they declare no
+// expiry. That is the case if the secret has a rotation.
 func (t *tx) tracksRecipients(vault, path string) bool {
 	return t.lookup(ObjRotation(vault, path)) != nil
 }
@@ -167,7 +176,7 @@ func (t *tx) recipients(vault, path string) *Recipients {
 }
 
 // beginRecipients records the time at which the tracking of a secret's recipients starts. Call it
-// before storing a rotation.
+// before storing the secret's Rotation.
 func (t *tx) beginRecipients(vault, path string) {
 	if t.lookup(ObjRotation(vault, path)) == nil && t.lookup(ObjSecret(vault, path)) != nil {
 		r := t.recipients(vault, path)
@@ -176,8 +185,8 @@ func (t *tx) beginRecipients(vault, path string) {
 	}
 }
 
-// promoteRecipients moves Recipients.Current to Recipients.Old when a rotation promotes a new
-// version.
+// promoteRecipients moves Recipients.Current to Recipients.Old when a rotation makes a new version
+// current.
 func (t *tx) promoteRecipients(r *Rotation) {
 	next := &Recipients{Promoted: r.Attempt.Version}
 	if r.Attempt.Old != 0 {
@@ -186,7 +195,8 @@ func (t *tx) promoteRecipients(r *Rotation) {
 	t.put(objRecipients(r.Vault, r.Path), next)
 }
 
-// keepAsRecipient records a stale consumer as a recipient before it is deleted.
+// keepAsRecipient records an expired consumer as a recipient of its secrets. Call it before
+// deleting the consumer.
 func (t *tx) keepAsRecipient(c *consumer) {
 	for _, u := range c.Uses {
 		if t.tracksRecipients(u.Vault, u.Path) {
@@ -197,12 +207,14 @@ func (t *tx) keepAsRecipient(c *consumer) {
 	}
 }
 
-// namedRecipients is the maximum number of recipients listed by name in a rotation's record.
+// namedRecipients is the maximum number of recipients that a rotation's history entry lists by
+// name.
 const namedRecipients = 3
 
-// checkRecipients reports whether all promised expiries of the old value have passed. It also
-// returns the given reason for retiring the value, extended with the principals that may still use
-// it.
+// checkRecipients reports whether all expiries declared by recipients of a rotated secret's old
+// value have passed, so that the value can be retired. The `why` argument is the reason for
+// retiring the value. The returned string is that reason, followed by the principals that may still
+// be using the value.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)
@@ -236,7 +248,7 @@ func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 		why += fmt.Sprintf("; other runs before %s are not known", timeText(given.Old.Since))
 	}
 	if until > r.Attempt.Promoted+r.Grace {
-		why += "; the last end date has passed"
+		why += "; the last lifetime has expired"
 	}
 	return why, true
 }

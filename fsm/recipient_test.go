@@ -52,7 +52,7 @@ func TestRecipientsAreNamed(t *testing.T) {
 	w.schedule() // rescheduling leaves the recipient list unchanged
 	last := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB)).Time
 	w.ok(w.deliver("workload/watching", fsm.Delivery{Consumer: true}, currentDB))
-	w.apply(w.deliver("workload/refused", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
+	w.apply(w.deliver("workload/rejected", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
 	want := []fsm.Recipient{{Principal: "workload/train", Version: 1, Count: 2, First: first, Last: last}}
 	if got := w.s.Recipients("ml", "db").Current; got.Since != set || !slices.Equal(got.Entries, want) {
 		t.Errorf("got %+v, want %+v since %d", got, want, set)
@@ -94,8 +94,9 @@ func TestStaleConsumersAreRecipients(t *testing.T) {
 	}
 }
 
-// A promised expiry is honored regardless of the grace period and deadline, even if it predates the
-// rotation or the recipient list is full.
+// A job may receive a value with a promise that it stays valid until a given time. A rotation
+// honors that promise regardless of its grace period and deadline. That holds even if the promise
+// was made before the rotation was configured, or if the list of recipients is full.
 func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w := newListed(t)
 	hour := fsm.MaxLifetime.Milliseconds()
@@ -106,7 +107,8 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	}
 	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour +
 		60_000
-	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB)) // does not shorten the earlier promise
+	// a shorter lifetime does not shorten the expiry that was promised earlier
+	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB))
 	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 ||
 		got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
 		t.Fatalf("the list: %+v", got)
@@ -121,7 +123,7 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w.later(ends - w.s.Time() - 100)
 	w.want(fsm.CodeSuperseded, w.advance(4, 5))
 	w.later(100)
-	if got := w.finish(); !strings.HasSuffix(got, "the last end date has passed") {
+	if got := w.finish(); !strings.HasSuffix(got, "the last lifetime has expired") {
 		t.Errorf("the history says %q", got)
 	}
 }

@@ -8,15 +8,18 @@ import (
 	"strings"
 )
 
-// When quorum is lost permanently, an operator makes one surviving node the only voter (hizod
-// recover). Once that node is the leader, it logs the recovery and the nodes that were abandoned.
-// Entries that exist only on their disks are no longer part of the cluster's history.
+// When quorum is lost permanently, an operator runs "hizod recover" to make one surviving node the
+// only voter. Once that node is the leader, it records the recovery and the abandoned nodes in the
+// Raft log. Entries that exist only on the abandoned nodes' disks are no longer part of the
+// cluster's history.
 
-// ActionRecover is the action of a recovery's audit record. Apply writes that record itself,
-// because an offline verifier that is told to trust it learns the checkpoint signers from it.
+// ActionRecover is the action in the audit record of a quorum recovery. If a user tells an offline
+// audit log verifier to trust that record, the verifier reads from it which nodes sign later
+// checkpoints. To prevent forgery, only Apply itself writes the record.
 const ActionRecover = "recover"
 
-// Recovered records a recovery. A second command with the same ID is rejected.
+// Recovered is the command that records a recovery from quorum loss. A second command with the same
+// ID is rejected.
 type Recovered struct {
 	ID        [16]byte
 	Node      string // the surviving node, whose log the cluster continues from
@@ -25,44 +28,46 @@ type Recovered struct {
 	At        int64  // time of the recovery by the surviving node's clock, in ms
 	LastIndex uint64 // index of the surviving node's last log entry
 	LastTerm  uint64
-	Survivors []string // nodes whose logs were checked and had no entry that Node's log lacks
-	GivenUp   []string // abandoned nodes, which the leader removes next
+	// Survivors lists the other surviving nodes. Their logs were verified to have no entries that
+	// the chosen Node lacks.
+	Survivors []string
+	Abandoned []string // lost nodes, which the leader then removes from the cluster
 }
 
-// ObjRecovered is the key of the last Recovery.
+// ObjRecovered is the database key of the Recovery object.
 const ObjRecovered = "recovered"
 
-// objGivenUp returns the database key of the GivenUp record for a node's public key. That record is
-// used to reject the node if it returns with its old disk.
-func objGivenUp(key []byte) string {
+// objAbandoned returns the database key of the Abandoned record for a node's public key. That
+// record is used to reject the node if it returns with its old disk.
+func objAbandoned(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])
 }
 
-// Recovery describes the last recovery.
+// Recovery describes the most recent recovery from quorum loss.
 type Recovery struct {
 	Recovered Recovered
-	Records   []uint64 // numbers of the audit records of all recoveries; an offline verifier must be told to trust them
+	Records   []uint64 // sequence numbers of the audit records of all recoveries; see ActionRecover
 	Changed   uint64
 }
 
-// GivenUp records that a node was abandoned in a recovery.
-type GivenUp struct {
+// Abandoned records that a node was left out of the cluster during a recovery from quorum loss.
+type Abandoned struct {
 	Node    string
 	By      string // ID of the node that survived the recovery
 	At      int64
 	Changed uint64
 }
 
-func (o *Recovery) changed() uint64 { return o.Changed }
-func (o *GivenUp) changed() uint64  { return o.Changed }
+func (o *Recovery) changed() uint64  { return o.Changed }
+func (o *Abandoned) changed() uint64 { return o.Changed }
 
-// Recovery returns the last recovery.
+// Recovery returns the most recent recovery from quorum loss, and whether there was one.
 func (s *Store) Recovery() (Recovery, bool) { return read[Recovery](s, ObjRecovered) }
 
-// GivenUp returns the record for the node with this PKIX key, if it was abandoned in a recovery and
-// has not rejoined.
-func (s *Store) GivenUp(key []byte) (GivenUp, bool) { return read[GivenUp](s, objGivenUp(key)) }
+// Abandoned returns the record for the node with this PKIX key, if it was abandoned in a recovery
+// and has not rejoined.
+func (s *Store) Abandoned(key []byte) (Abandoned, bool) { return read[Abandoned](s, objAbandoned(key)) }
 
 const maxReason = 200
 
@@ -72,29 +77,31 @@ func (b *Recovered) apply(t *tx) outcome {
 		return reject(CodeExists)
 	}
 	self := find[Member](t, ObjMember(b.Node))
-	if self == nil || b.ID == [16]byte{} || len(b.GivenUp) == 0 || len(b.By) > maxReason || len(b.Reason) > maxReason {
+	if self == nil || b.ID == [16]byte{} || len(b.Abandoned) == 0 ||
+		len(b.By) > maxReason || len(b.Reason) > maxReason {
 		return reject(CodeInvalid)
 	}
-	for _, id := range b.GivenUp {
-		// The audit record's detail lists the IDs, so they must not contain separators.
+	for _, id := range b.Abandoned {
+		// The node IDs are listed in the Detail text of the audit record, so they must not contain
+		// separator characters.
 		if id == b.Node || !isSegment(id) || strings.ContainsAny(id, " \n\t,=") {
 			return reject(CodeInvalid)
 		}
 		m := find[Member](t, ObjMember(id))
-		if m == nil { // a late entry in the log has already removed the member
+		if m == nil { // an earlier Raft entry has already removed the member
 			continue
 		}
-		t.put(objGivenUp(m.Key), &GivenUp{Node: id, By: b.Node, At: b.At, Changed: t.index})
+		t.put(objAbandoned(m.Key), &Abandoned{Node: id, By: b.Node, At: b.At, Changed: t.index})
 	}
 	o := &Recovery{Recovered: *b, Changed: t.index}
 	if before != nil {
 		o.Records = slices.Clone(before.Records)
 	}
-	o.Records = append(o.Records, t.audit.Size()) // number that this command's audit record will get
+	o.Records = append(o.Records, t.audit.Size()) // sequence number that this command's audit record will get
 	t.put(ObjRecovered, o)
 	t.putVoters(b.Node)
 	out := done()
-	out.detail = fmt.Sprintf("gave_up=%s survivors=%s last_index=%d last_term=%d at=%d by=%q reason=%q",
-		strings.Join(b.GivenUp, ","), strings.Join(b.Survivors, ","), b.LastIndex, b.LastTerm, b.At, b.By, b.Reason)
+	out.detail = fmt.Sprintf("abandoned=%s survivors=%s last_index=%d last_term=%d at=%d by=%q reason=%q",
+		strings.Join(b.Abandoned, ","), strings.Join(b.Survivors, ","), b.LastIndex, b.LastTerm, b.At, b.By, b.Reason)
 	return out
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // A recovery is recorded once, even while the cluster is sealed, and Apply writes its audit record.
-// Abandoned nodes are recognized by their keys until they rejoin.
+// The state recognizes the nodes that the recovery dropped by their keys, until they rejoin.
 func TestRecovered(t *testing.T) {
 	w := newFixture(t)
 	join := func(node string) {
@@ -26,20 +26,20 @@ func TestRecovered(t *testing.T) {
 	join("n3")
 	record := fsm.Recovered{
 		ID: [16]byte{9}, Node: "n1", By: "alice", Reason: "fire in hall 2", At: 7, LastIndex: 40, LastTerm: 3,
-		Survivors: []string{"n2"}, GivenUp: []string{"n3"},
+		Survivors: []string{"n2"}, Abandoned: []string{"n3"},
 	}
 	do := func(r fsm.Recovered) fsm.Command {
 		return w.Command("node/n1", "recover", "cluster", &r)
 	}
 	for what, change := range map[string]func(*fsm.Recovered){
-		"no id":                  func(r *fsm.Recovered) { r.ID = [16]byte{} },
-		"nobody given up":        func(r *fsm.Recovered) { r.GivenUp = nil },
-		"no name of a node":      func(r *fsm.Recovered) { r.GivenUp = []string{"n3", "n9 by=mallory"} },
-		"itself given up":        func(r *fsm.Recovered) { r.GivenUp = []string{"n1"} },
-		"a non-member continues": func(r *fsm.Recovered) { r.Node = "n9" },
-		"more than a few words":  func(r *fsm.Recovered) { r.Reason = string(make([]byte, 1000)) },
-		"overlong operator name": func(r *fsm.Recovered) { r.By = string(make([]byte, 1000)) },
-		"given up twice, one is": func(r *fsm.Recovered) { r.GivenUp = []string{"n3", "n1"} },
+		"no id":                   func(r *fsm.Recovered) { r.ID = [16]byte{} },
+		"nobody abandoned":        func(r *fsm.Recovered) { r.Abandoned = nil },
+		"no name of a node":       func(r *fsm.Recovered) { r.Abandoned = []string{"n3", "n9 by=mallory"} },
+		"itself abandoned":        func(r *fsm.Recovered) { r.Abandoned = []string{"n1"} },
+		"a non-member continues":  func(r *fsm.Recovered) { r.Node = "n9" },
+		"more than a few words":   func(r *fsm.Recovered) { r.Reason = string(make([]byte, 1000)) },
+		"overlong operator name":  func(r *fsm.Recovered) { r.By = string(make([]byte, 1000)) },
+		"abandoned twice, one is": func(r *fsm.Recovered) { r.Abandoned = []string{"n3", "n1"} },
 	} {
 		r := record
 		change(&r)
@@ -47,14 +47,14 @@ func TestRecovered(t *testing.T) {
 			t.Error(what)
 		}
 	}
-	if _, ok := w.s.GivenUp(fsmtest.Key("n3")); ok {
-		t.Error("a refused recovery left its mark")
+	if _, ok := w.s.Abandoned(fsmtest.Key("n3")); ok {
+		t.Error("a rejected recovery left its mark")
 	}
 	w.ok(w.do(&fsm.SealFlag{Sealed: true}))
-	record.GivenUp = []string{"n3", "n9"} // n9 was already removed by a late log entry
+	record.Abandoned = []string{"n3", "n9"} // n9 was already removed by a late log entry
 	w.want(fsm.CodeOK, do(record))
 	leaf := w.leaf(w.s.AuditSize() - 1)
-	if want := `gave_up=n3,n9 survivors=n2 last_index=40 last_term=3 at=7 by="alice" reason="fire in hall 2"`; leaf.Action != "recover" || leaf.Detail != want {
+	if want := `abandoned=n3,n9 survivors=n2 last_index=40 last_term=3 at=7 by="alice" reason="fire in hall 2"`; leaf.Action != "recover" || leaf.Detail != want {
 		t.Errorf("the leaf says %q: %s", leaf.Action, leaf.Detail)
 	}
 	w.want(fsm.CodeExists, do(record))
@@ -63,15 +63,15 @@ func TestRecovered(t *testing.T) {
 		t.Errorf("the last recovery: %+v", r)
 	}
 	w.ok(w.do(&fsm.MemberRemove{ID: "n3"}))
-	if g, ok := w.s.GivenUp(fsmtest.Key("n3")); !ok || g.Node != "n3" || g.By != "n1" {
-		t.Errorf("n3 is not known as given up: %+v", g)
+	if g, ok := w.s.Abandoned(fsmtest.Key("n3")); !ok || g.Node != "n3" || g.By != "n1" {
+		t.Errorf("n3 is not known as abandoned: %+v", g)
 	}
-	if _, ok := w.s.GivenUp(fsmtest.Key("n2")); ok {
-		t.Error("n2, which survived, is known as given up")
+	if _, ok := w.s.Abandoned(fsmtest.Key("n2")); ok {
+		t.Error("n2, which survived, is known as abandoned")
 	}
-	w.ok(w.do(&fsm.Unsealed{Node: "n1", Method: "operators", Changed: w.s.Index(fsm.ObjCluster)}))
+	w.ok(w.do(&fsm.Unsealed{Node: "n1", Method: "key-holders", Changed: w.s.Index(fsm.ObjCluster)}))
 	join("n3")
-	if _, ok := w.s.GivenUp(fsmtest.Key("n3")); ok {
-		t.Error("n3 has rejoined and is still known as given up")
+	if _, ok := w.s.Abandoned(fsmtest.Key("n3")); ok {
+		t.Error("n3 has rejoined and is still known as abandoned")
 	}
 }

@@ -73,7 +73,9 @@ func (r *replica) crash(rng *rand.Rand, unsynced int) {
 		UnsyncedDataPercent: unsynced, RNG: rng,
 	})
 	r.open()
-	old.Close() // touches only the pre-crash file system; frees memory
+	// close the old store to free its memory; this affects only the file system from before the
+	// crash
+	old.Close()
 }
 
 func (r *replica) apply(entry *raft.Log) any {
@@ -210,8 +212,8 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	t.Logf("outcomes %v, %d leaves", outcomes, steady.store.AuditSize())
 }
 
-// Across a few seeds, the random commands must produce a success for every kind of command, and
-// every result code. Anything that needs more seeds is too rare for random testing to cover.
+// Within a few seeds, every kind of command must succeed at least once, and every result code must
+// occur. A case that needs more seeds is too rare for random testing to cover.
 func TestRandomReachesEverything_Slow(t *testing.T) {
 	outcomes, kinds := map[fsm.Code]int{}, map[uint16]int{}
 	missing := func() (list []string) {

@@ -8,9 +8,9 @@ import (
 // The results of mutating requests are stored by principal and request ID, so that a retry takes
 // effect only once, even under another leader.
 //
-// A request ID is a UUIDv7 (RFC 9562, section 5.7), which starts with its time in milliseconds.
-// Results are therefore sorted by age without an index, and each is deleted only when its ID is too
-// old to be accepted.
+// A request ID is a UUIDv7 (RFC 9562, section 5.7), which starts with its creation time in
+// milliseconds. The stored results are therefore sorted by age, and need no expiry index. A result
+// is deleted only once its request ID is so old that a retry would be rejected anyway.
 
 // request is the stored result of one request.
 type request struct {
@@ -19,15 +19,16 @@ type request struct {
 	Version     uint32
 	Index       uint64
 	Time        int64
-	Token       []byte // Login, Enroll: hash of the last token; LeaseCreate: ID of the last lease
-	ClientKey   []byte // Login.ClientKey; set for logins only
+	// hash of the token last issued by a Login or Enroll, or ID of the last lease of a LeaseCreate
+	Token     []byte
+	ClientKey []byte // Login.ClientKey; set for logins only
 }
 
 // deduplicates reports whether the current command's result is stored for retries.
 func (t *tx) deduplicates() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
-// isFinal reports whether a result code is final, so that a retry must get the same code. Any other
-// code means that nothing changed, and that a retry may succeed.
+// isFinal reports whether a retry of the request must get the same result code. A code that is not
+// final means that the command changed nothing, and that a retry may succeed.
 func isFinal(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
@@ -43,16 +44,17 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// replayResult returns the stored result for a retry. Code 0 means that the command must be
-// applied: it is either new, or a retry of a NoReplay command, in which case t.firstAttempt is set.
+// replayResult returns the stored result if the current command is a retry. It returns a result
+// with code 0 if the command must be applied. That is the case for a new command, and for a retry
+// of a command with Kind.NoReplay. For such a retry, replayResult also sets t.firstAttempt.
 func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
 	if !ok || ms > t.time+millis(RequestRetention) {
-		return reject(CodeInvalid) // an ID from the future would be retained for too long
+		return reject(CodeInvalid) // the result for an ID dated in the future would be retained for too long
 	}
-	// ClockCorrect is exempt: it is needed when cluster time is far ahead, and then every new
-	// request ID looks too old.
+	// Reject request IDs that are too old. ClockCorrect is exempt, because it is used when cluster
+	// time is far ahead of real time, which makes even a new request ID look too old.
 	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.oldestRequestTime() {
 		return reject(CodeRequestExpired)
 	}
@@ -105,9 +107,9 @@ func objRequest(id [16]byte, principal string) string {
 	return prefixRequest + string(id[:]) + principal
 }
 
-// RequestResult is the stored result of an earlier request, which a proposer can return without
-// proposing the retry. If none is stored, Apply still deduplicates, because the first attempt may
-// be in an entry that is not applied yet.
+// RequestResult is the stored result of an earlier request. A node can respond to a retry with this
+// result, without proposing the command again. A missing result does not prove that the request is
+// new, because the first attempt may not be applied yet. In that case, Apply detects the duplicate.
 type RequestResult struct {
 	Fingerprint []byte
 	Code        Code

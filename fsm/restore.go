@@ -13,12 +13,12 @@ import (
 )
 
 // Restore implements raft.FSM. It replaces the state with a snapshot, which it first unpacks and
-// verifies in a separate directory. Running reads continue on the old state.
+// verifies in a separate directory. Reads that are already in progress continue on the old state.
 //
-// It returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError
-// or an I/O error, and the state is then unchanged. It halts the node (Options.Halt) if the switch
-// to the new state fails. A node that already belongs to a cluster also halts instead of returning
-// a *LevelError.
+// Restore returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a
+// *LevelError or an I/O error. After such an error, the state is unchanged. If the switch to the
+// new state fails, Restore halts the node (Options.Halt). A node that already belongs to a cluster
+// also halts instead of returning a *LevelError.
 func (s *Store) Restore(stream io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -35,7 +35,7 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 	}
 	if err := s.prepareRestore(stream, name, &m, index, term); err != nil {
 		err = errors.Join(err, s.dir.FS.RemoveAll(s.dir.Join(name)))
-		// Halt, because this build can never accept the snapshot and the leader would resend it
+		// Halt if the snapshot needs a newer build. Otherwise the leader would resend the snapshot
 		// forever.
 		if _, newer := errors.AsType[*LevelError](err); newer && s.lookup(ObjCluster) != nil {
 			s.fatal(err)
@@ -43,8 +43,8 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 		return err
 	}
 	if err := s.dir.SetCurrent(name); err != nil {
-		// CURRENT may now name the old state or the new one. A restart can use either, but this
-		// process cannot tell which is on disk.
+		// Halt, because this process cannot tell whether the CURRENT file now names the old
+		// database or the new one. Either is valid after a restart.
 		s.fatal(err)
 	}
 	d, err := s.dir.Open(name)
@@ -64,8 +64,8 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 	return nil
 }
 
-// prepareRestore unpacks a snapshot into a new database with the given name, and sets its position.
-// A failure leaves the current state untouched.
+// prepareRestore unpacks a snapshot into a new database with the given name, and stores the Raft
+// position of the restored state in that database. A failure leaves the current state untouched.
 func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, index, term uint64) (err error) {
 	if err := snapshot.Unpack(r, s.dir.FS, s.dir.Join(name), m); err != nil {
 		return err
@@ -82,15 +82,18 @@ func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, i
 	if err != nil {
 		return err
 	}
-	// The files may contain a few entries beyond the snapshot's index, which Apply skips when Raft
-	// replays them. A snapshot whose index differs from its manifest's comes from a backup. Its
-	// entries are not in this cluster's log, so the position is set to the given index.
+	// Set the position of the restored state. There are two special cases:
+	//   - The files may contain a few entries beyond the snapshot's index. The later position is
+	//     then kept, so that Apply skips those entries when Raft replays them.
+	//   - If the snapshot's index differs from its manifest's, the snapshot comes from a backup.
+	//     The backup's entries are not in this cluster's log, so the given index is used.
 	position := Position{Index: index, Term: term, RestoreID: snapshot.RestoreID(snapshot.EncodeHeader(m, index, term))}
 	batch := d.NewBatch()
 	keys := map[string][]byte{}
 	if m.Index != index || m.Term != term {
-		// A restore from a backup starts a new event history. Its number is derived from the
-		// stream, so it is the same on all nodes. Later snapshots carry it in their state.
+		// A restore from a backup changes the event history ID, which invalidates watchers' cursors
+		// and forces the watchers to resynchronize. The ID is derived from the snapshot stream, so
+		// it is the same on all nodes. Later snapshots include the ID as part of the state.
 		keys[keyHistory] = be64(position.RestoreID)
 	} else if held.Index > index {
 		position.Index, position.Term = held.Index, held.Term
@@ -113,7 +116,7 @@ func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, i
 // RecoveryError means that this node's state, snapshots and log are inconsistent.
 type RecoveryError struct {
 	Position              Position
-	Snapshot, First, Last uint64 // newest snapshot's index, first and last index of the log
+	Snapshot, First, Last uint64 // Raft indexes of the newest snapshot, and of the first and last log entries
 	Problem               string
 }
 
@@ -124,12 +127,12 @@ func (e *RecoveryError) Error() string {
 		e.Problem, e.Position.Index, e.Position.Term, e.Snapshot, e.First, e.Last)
 }
 
-// Recover prepares the state for starting Raft, which assumes that everything up to the newest
-// snapshot is applied. If the node crashed after receiving a snapshot but before restoring it,
-// Recover restores it. The result is for raft.Config.NoSnapshotRestoreOnStart.
+// Recover must be called before starting Raft, which assumes that all entries up to the newest
+// snapshot are applied. If the node crashed after receiving a snapshot but before restoring it,
+// Recover restores that snapshot. Assign the returned bool to raft.Config.NoSnapshotRestoreOnStart.
 //
-// It returns a *RecoveryError if state, snapshots and log are inconsistent, and the errors of
-// Restore and of logs.
+// Recover returns a *RecoveryError if the state, the snapshots and the Raft log are inconsistent.
+// It also returns errors from Restore and from the log store.
 func (s *Store) Recover(snaps *snapshot.Store, logs raft.LogStore) (noRestoreOnStart bool, err error) {
 	newest := snaps.NewestMeta()
 	at := s.Position()

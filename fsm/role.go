@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// RoleBinding grants a role to a principal. It is also the command that stores one.
+// RoleBinding grants a role to a principal. It can also be applied as a command, which stores the
+// binding.
 type RoleBinding struct {
 	Role, Principal, By string
 	Created             int64
@@ -25,11 +26,11 @@ func (o *roleSet) changed() uint64 { return o.Changed }
 // enabled SecurityEngineer.
 type RoleRevoke struct{ Role, Principal string }
 
-// ObjRoles returns the key "roles/PRINCIPAL" of the role bindings of a principal. The object
-// changes when any of them does.
+// ObjRoles returns the database key of a principal's role bindings, "roles/PRINCIPAL". The object
+// changes whenever one of those bindings changes.
 func ObjRoles(principal string) string { return "roles/" + principal }
 
-const prefixHolder = "holder/" // markers: find the principals that have a role
+const prefixHolder = "holder/" // index of principals by role
 
 func objHolder(role, principal string) string { return prefixHolder + role + "/" + principal }
 
@@ -47,8 +48,8 @@ func (s *Store) Roles(principal string) []RoleBinding {
 	return set.Bindings
 }
 
-// SecurityEngineers counts the enabled principals that are SecurityEngineers. The cluster keeps at
-// least one.
+// SecurityEngineers counts the enabled principals that have the SecurityEngineer role. The cluster
+// ensures that at least one remains.
 func (s *Store) SecurityEngineers() (n int) {
 	prefix := objHolder(RoleSecurityEngineer, "")
 	for key := range s.keys(prefix, "") {
@@ -61,7 +62,7 @@ func (s *Store) SecurityEngineers() (n int) {
 	return n
 }
 
-// Bindings lists all role bindings by principal and role.
+// Bindings returns all role bindings, sorted by principal and role.
 func (s *Store) Bindings() []RoleBinding {
 	var out []RoleBinding
 	for _, set := range list[roleSet](s, ObjRoles("")) {

@@ -6,29 +6,31 @@ import (
 	"unicode/utf8"
 )
 
-// A rotation changes a secret both in Hizo and on its target server. The state holds the schedule
-// and the current attempt. Each step of an attempt is a log record, so a new leader can resume it.
+// A rotation changes a secret both in Hizo and on the target server, such as a database, that
+// accepts the secret. The state holds the schedule and the current attempt. Each step of an attempt
+// is committed to the Raft log, so a new leader can resume the attempt.
 //
 //	          target.Stage        Apply           Verify                        grace        Retire
 //	(idle) ───────────────> staged ────> applied ────> verified ──> promoted ──────> retiring ────> (idle)
 //	                          │             │   ^          │
 //	                          └─────────────┴───┼──────────┘ the server rejects permanently
-//	                                        giving up ──────> (idle), the new value destroyed
+//	                                        abandoning ─────> (idle), the new value destroyed
 //
-// The first record stores the new value, encrypted, before anything changes on the server. An
-// attempt's value never changes, so a duplicate or delayed call sets what the server already has.
-// Every step is idempotent within an attempt, and the next leader repeats it after a crash.
+// The first command of an attempt stores the new value, encrypted, before anything changes on the
+// server. The value stays the same throughout the attempt, so a duplicate or delayed call to the
+// server only sets the same value again. Every step is therefore idempotent, and the next leader
+// can repeat it after a crash.
 //
 // On disk:
 //
 //	rotation/ vault / path                    Rotation
-//	rotated/  vault / path NUL be32(number)   RotationRecord, the newest MaxRotationRecords
-//	rotations                                 changeMark: the last change to any schedule by a user
+//	rotated/  vault / path NUL be32(number)   RotationRecord; only the newest MaxRotationRecords are kept
+//	rotations                                 changeMark, updated when a user changes any schedule
 
 // Limits of rotations. Like those in limits.go, they must be the same on all nodes.
 const (
-	MaxRotationOptions = 32   // maximum options per target
-	MaxRotationOption  = 8192 // maximum bytes per option: room for two certificates
+	MaxRotationOptions = 32   // maximum options per rotation target
+	MaxRotationOption  = 8192 // maximum bytes per option; enough for two certificates
 	MaxRotationText    = 1024 // maximum bytes in a failure message
 	MaxRotationRecords = 50   // finished attempts retained per secret
 )
@@ -38,73 +40,81 @@ type RotationState uint8
 
 // States of a rotation attempt. The last three appear only in the records of finished attempts.
 const (
-	RotationIdle     RotationState = 0
-	RotationStaged   RotationState = 1 // the new value is pending
-	RotationApplied  RotationState = 2 // the server has the new value
-	RotationVerified RotationState = 3 // a login with the new value succeeded
-	RotationPromoted RotationState = 4 // the new value is current; the old one is still valid
-	RotationRetiring RotationState = 5 // the old value can be revoked
-	RotationGivingUp RotationState = 6 // the server permanently rejects the new value
-	RotationRetired  RotationState = 7 // completed; the old value is retired
-	RotationGivenUp  RotationState = 8 // abandoned; the old value remains current
-	RotationDropped  RotationState = 9 // abandoned; the server may have either value, so both are kept
+	RotationIdle       RotationState = 0
+	RotationStaged     RotationState = 1 // the new value is stored in Hizo as a pending version
+	RotationApplied    RotationState = 2 // the new value was set on the target server
+	RotationVerified   RotationState = 3 // a login with the new value succeeded
+	RotationPromoted   RotationState = 4 // the new value is the current version; the old value is still valid
+	RotationRetiring   RotationState = 5 // the old value can now be revoked on the target server
+	RotationAbandoning RotationState = 6 // the target server rejected the new value with a permanent error
+	RotationRetired    RotationState = 7 // completed; the old value is retired
+	RotationAbandoned  RotationState = 8 // abandoned; the old value remains current
+	// abandoned; both values are kept, because the target server may have either
+	RotationDropped RotationState = 9
 )
 
 // Rotation holds the rotation schedule of one secret and the attempt in progress.
 type Rotation struct {
 	Vault, Path string
 
-	// User settings. The MAC covers them, because they determine where values are sent.
-	Target       string // type of target, such as "postgresql" or "command"
-	Options      TargetOptions
-	Every        int64 // milliseconds
-	Cron         string
-	Zone         string
-	Window       string
-	Grace        int64 // minimum time in ms for which the old value stays valid
-	Wait         bool  // also wait until no consumer uses the old version
-	Deadline     int64 // timeout for Wait, in ms, even if consumers still use the old version
-	RevokeIssued bool  // on retirement, also revoke the old value's leases and lagging consumers' tokens
+	// The following fields are configured by the user. The MAC covers them, because they determine
+	// where secret values are sent.
+	Target  string // type of target, such as "postgresql" or "command"
+	Options TargetOptions
+	Every   int64 // interval between rotations, in ms
+	Cron    string
+	Zone    string
+	Window  string
+	// minimum time in ms for which the old value stays valid after the new value becomes current
+	Grace int64
+	Wait  bool // also keep the old value valid until no registered consumer uses it
+	// Deadline is the timeout for the Wait option, in ms. After this time, the old value is retired
+	// even if consumers still use it.
+	Deadline int64
+	// RevokeIssued revokes dependent credentials when the old value is retired: the leases that
+	// were created with that value, and the tokens of consumers that still use it.
+	RevokeIssued bool
 	By           string
 	MAC          []byte
 
 	Paused    bool
-	Requested bool  // a user requested an immediate attempt
+	Requested bool  // a user requested an immediate rotation
 	NextRun   int64 // cluster time of the next attempt
 
 	Number   uint32 // number of attempts started so far
 	Attempt  RotationAttempt
-	Tries    uint32 // failed tries of the current step
-	RetryAt  int64  // when the next try may begin
-	Failure  string // message of the last failed try; holds no secret value
+	Tries    uint32 // number of times the current step has failed
+	RetryAt  int64  // earliest time at which the failed step is retried
+	Failure  string // error message of the last failure; never contains a secret value
 	FailedAt int64
 	Created  int64
 	Changed  uint64
 
-	Reset bool // the requested or running attempt does not verify the current value
+	Reset bool // the attempt skips the check that the current value works; see RotationReset
 }
 
-// Stuck reports whether an attempt is in progress and the last try of its current step failed. A
-// SecretPut aborts such an attempt.
+// Stuck reports whether a rotation attempt is in progress and its current step has failed. Writing
+// the secret with SecretPut aborts such an attempt.
 func (r *Rotation) Stuck() bool {
-	return r.Attempt.State == RotationGivingUp || r.inProgress() && r.Tries > 0
+	return r.Attempt.State == RotationAbandoning || r.inProgress() && r.Tries > 0
 }
 
 // RotationAttempt is the rotation attempt in progress. If there is none, State is RotationIdle.
 type RotationAttempt struct {
 	ID        [16]byte
 	State     RotationState
-	Version   uint32 // the new version
-	Old       uint32 // the version that was current when the attempt began; 0: none
+	Version   uint32 // number of the new secret version
+	Old       uint32 // secret version that was current when the attempt began; 0 if there was none
 	Started   int64
-	Since     int64 // when the attempt entered State
+	Since     int64 // when the attempt entered its current state
 	Promoted  int64
 	Failures  uint32
 	Requested bool   // the attempt was requested by a user rather than scheduled
-	Why       string // in RotationRetiring: why the old value can be revoked
+	Why       string // reason why the old value can be revoked; set in the RotationRetiring state
 }
 
-// Pending reports whether the attempt has a new value that is not current.
+// Pending reports whether the attempt has created a new secret version that is not the current
+// version yet.
 func (a *RotationAttempt) Pending() bool {
 	return a.State != RotationIdle && a.State != RotationPromoted && a.State != RotationRetiring
 }
@@ -117,8 +127,8 @@ type RotationRecord struct {
 	Started      int64
 	Promoted     int64
 	Ended        int64
-	State        RotationState // RotationRetired, RotationGivenUp or RotationDropped
-	Detail       string        // why the old value was retired, or the error
+	State        RotationState // RotationRetired, RotationAbandoned or RotationDropped
+	Detail       string        // the reason for retiring the old value, or the error if the attempt failed
 	Failures     uint32
 	Requested    bool
 }
@@ -126,26 +136,29 @@ type RotationRecord struct {
 // MACDomain implements MACed.
 func (Rotation) MACDomain() string { return "hizo/mac/rotation/1" }
 
-// MACBody implements MACed. It covers the user's settings. It omits the attempt's progress:
-// tampering with that can only make the leader repeat or skip a step, and reveals no value.
+// MACBody implements MACed. It covers the settings that the user configured. It omits the progress
+// of the current attempt. Tampering with the progress can only make the leader repeat or skip a
+// step, and reveals no secret value.
 func (r Rotation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Path).text(r.Target).options(r.Options).
 		number(uint64(r.Every)).text(r.Cron).text(r.Zone).text(r.Window).number(uint64(r.Grace)).flag(r.Wait).
 		number(uint64(r.Deadline)).flag(r.RevokeIssued).text(r.By)
 }
 
-// RotationSet stores the schedule of a secret. An attempt that is in progress continues with the
-// new settings.
+// RotationSet stores the rotation schedule of a secret. An attempt that is in progress continues
+// with the new settings.
 type RotationSet struct{ Rotation Rotation }
 
-// RotationDelete removes a schedule. During an attempt it requires Force. The new value is then
-// retained as a non-current version, because the server may already have it.
+// RotationDelete removes a secret's rotation schedule. If an attempt is in progress, Force must be
+// set. The attempt's new value is then kept as a non-current version, because the target server may
+// already have it.
 type RotationDelete struct {
 	Vault, Path string
 	Force       bool
 }
 
-// RotationPause pauses a rotation so that no new attempts start, or resumes it at NextRun.
+// RotationPause pauses a rotation if Paused is true, so that no new attempts start. Otherwise it
+// resumes the rotation, and schedules the next attempt for NextRun.
 type RotationPause struct {
 	Vault, Path string
 	Paused      bool
@@ -161,39 +174,41 @@ type RotationRun struct{ Vault, Path string }
 type RotationReset struct{ Vault, Path string }
 
 // RotationBegin starts a rotation attempt and stores the new value as a pending version. Version
-// must be the path's next version number. This command and those below come from the leader and
-// carry its term.
+// must be the path's next version number. This command and the rotation commands below are proposed
+// by the leader, and must have Command.Term set.
 type RotationBegin struct {
 	Vault, Path string
 	ID          [16]byte
 	Version     uint32
-	Old         uint32 // the current version, from which the new value was derived
+	Old         uint32 // the current secret version, from which the new value was derived
 	NextRun     int64
 	Data        EncryptedValue
 }
 
-// RotationStep records a completed step, which moves the attempt from state From to state To.
+// RotationStep records that a step of a rotation attempt has completed. From and To are the
+// attempt's old and new state.
 type RotationStep struct {
 	Vault, Path string
 	ID          [16]byte
 	From, To    RotationState
 }
 
-// RotationFail records a failed step. A zero ID means that generating the new value failed, so no
-// attempt was started.
+// RotationFail records a failed step of a rotation attempt. A zero ID means that generating the new
+// value failed, so no attempt was started.
 type RotationFail struct {
 	Vault, Path string
 	ID          [16]byte
 	From        RotationState
 	Message     string // error message; never contains a secret value
 	RetryAt     int64
-	GiveUp      bool  // the failure is permanent, so retrying will not help
-	NextRun     int64 // with GiveUp: when the next attempt is due; 0 during an attempt: unchanged
+	Abandon     bool // the failure is permanent, so retrying will not help
+	// time of the next attempt if Abandon is set; during an attempt, 0 keeps the scheduled time
+	NextRun int64
 }
 
-// RotationUse releases the secret values that the current step needs to access the target server.
-// Result.Value is a []VersionData in the order of Refs. Each release is audited. A pending version
-// is released only to the attempt that created it.
+// RotationUse reads the secret values that a rotation step needs in order to access the target
+// server. Result.Value is a []VersionData in the order of Refs. Each read is audited. A pending
+// version can be read only by the attempt that created it.
 type RotationUse struct {
 	Vault, Path string
 	ID          [16]byte
@@ -202,10 +217,11 @@ type RotationUse struct {
 
 func (o *Rotation) changed() uint64 { return o.Changed }
 
-// ObjRotation returns the key "rotation/VAULT/PATH" of the rotation of a secret.
+// ObjRotation returns the database key of a secret's rotation, "rotation/VAULT/PATH".
 func ObjRotation(vault, path string) string { return "rotation/" + vault + "/" + path }
 
-// ObjRotations is the key of an object that changes whenever a user changes any rotation schedule.
+// ObjRotations is the database key of an object that changes whenever a user changes any rotation
+// schedule.
 const ObjRotations = "rotations"
 
 func objRotated(vault, path string, number uint32) string {
@@ -219,7 +235,7 @@ func (s *Store) Rotation(vault, path string) (Rotation, bool) {
 	return read[Rotation](s, ObjRotation(vault, path))
 }
 
-// Rotations lists all rotations by vault and path.
+// Rotations returns all rotations, sorted by vault and path.
 func (s *Store) Rotations() []Rotation { return list[Rotation](s, "rotation/") }
 
 // RotationHistory lists the finished rotation attempts of a secret, oldest first.
@@ -274,7 +290,7 @@ func (b *RotationDelete) apply(t *tx) outcome {
 			return reject(CodeRotating)
 		}
 		r := *have
-		out.note = fmt.Sprintf("the attempt under way was dropped; version %d is kept", r.Attempt.Version)
+		out.note = fmt.Sprintf("the running attempt was canceled; version %d is kept", r.Attempt.Version)
 		t.endAttempt(&r, RotationDropped, out.note)
 		out.versions = []uint32{have.Attempt.Version}
 	}
@@ -332,15 +348,16 @@ func (b *RotationReset) apply(t *tx) outcome {
 	return (*RotationRun)(b).apply(t)
 }
 
-// endStuckAttempt aborts a secret's failing rotation attempt (see Rotation.Stuck) because a user is
-// writing a version. It returns the note for the audit record, or "" if the attempt is not stuck.
+// endStuckAttempt is called when a user writes a version of a secret. It aborts the secret's
+// rotation attempt if that attempt is failing (see Rotation.Stuck). It returns a note for the audit
+// record, or "" if it aborted nothing.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
 	if have == nil || !have.Stuck() {
 		return ""
 	}
 	r := *have
-	r.Failure = fmt.Sprintf("version %d was stored by hand, which ended rotation %d; version %d is kept", version,
+	r.Failure = fmt.Sprintf("version %d was stored manually, which canceled rotation %d; version %d is kept", version,
 		r.Number, r.Attempt.Version)
 	r.FailedAt = t.time
 	t.endAttempt(&r, RotationDropped, r.Failure)
@@ -349,13 +366,14 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
-// Full reports whether another pending version would evict the current one under MaxVersions.
-// Versions of failed attempts count too.
+// Full reports whether a rotation would push out the current version: adding a pending version
+// would exceed MaxVersions, and the current version is the oldest. This can happen because versions
+// from failed rotation attempts count toward the limit.
 func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
 
-// attemptOf returns a copy of the rotation that a leader's command refers to, or CodeSuperseded if
-// its attempt has a different ID or state. The command must carry a term, which fences off a
-// deposed leader.
+// attemptOf returns a copy of the rotation that a leader's command refers to. The outcome is
+// CodeSuperseded if the rotation's current attempt has a different ID or state. The command must
+// have its Raft term set, so that commands from a deposed leader are rejected.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
 		return nil, reject(CodeInvalid)
@@ -413,14 +431,15 @@ func (t *tx) enterState(r *Rotation) {
 
 // nextStates lists the valid state transitions.
 var nextStates = map[[2]RotationState]bool{
-	{RotationStaged, RotationApplied}:    true,
-	{RotationApplied, RotationVerified}:  true,
-	{RotationVerified, RotationPromoted}: true,
-	{RotationPromoted, RotationRetiring}: true,
-	{RotationRetiring, RotationRetired}:  true,
-	{RotationGivingUp, RotationGivenUp}:  true, // only the old value works on the server
-	{RotationGivingUp, RotationVerified}: true, // the new value works after all
-	{RotationGivingUp, RotationDropped}:  true, // neither value works
+	{RotationStaged, RotationApplied}:       true,
+	{RotationApplied, RotationVerified}:     true,
+	{RotationVerified, RotationPromoted}:    true,
+	{RotationPromoted, RotationRetiring}:    true,
+	{RotationRetiring, RotationRetired}:     true,
+	{RotationAbandoning, RotationAbandoned}: true, // only the old value works on the target server
+	// the new value works on the target server despite the error
+	{RotationAbandoning, RotationVerified}: true,
+	{RotationAbandoning, RotationDropped}:  true, // neither value works on the target server
 }
 
 func (b *RotationStep) apply(t *tx) outcome {
@@ -452,7 +471,7 @@ func (b *RotationStep) apply(t *tx) outcome {
 		r.Failure = ""
 		t.putRotation(r)
 		return out
-	case RotationGivenUp, RotationDropped:
+	case RotationAbandoned, RotationDropped:
 		t.endAttempt(r, b.To, r.Failure)
 		t.putRotation(r)
 		return out
@@ -477,7 +496,7 @@ func (t *tx) promote(r *Rotation) {
 // canRetire reports whether the old value can be retired now, and why.
 func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Attempt.Old == 0 {
-		return "there is no old value", true
+		return "no old value to revoke", true
 	}
 	if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.skipsGrace(r) {
 		return "without grace: " + e.Principal + " was stopped", true
@@ -494,18 +513,19 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 
 const allMoved = "all consumers have moved"
 
-// CanRetire reports whether the old value of a promoted attempt can be retired, and why. now is
-// cluster time, and behind is the number of consumers that still use an older version. Promised
-// expiries can delay retirement further; see Store.PromisedUntil.
+// CanRetire reports whether a rotated secret's old value can be retired, and why. The `now`
+// argument is cluster time, and `behind` is the number of consumers that still use an older
+// version. Retirement may be delayed further for clients that declared how long they will use the
+// old value (see Store.PromisedUntil).
 func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	a := &r.Attempt
 	switch {
 	case a.Old == 0:
-		return "there is no old value", true
+		return "no old value to revoke", true
 	case now < a.Promoted+r.Grace:
 		return "", false
 	case !r.Wait:
-		return "the grace is over", true
+		return "the grace period is over", true
 	case behind == 0:
 		return allMoved, true
 	case now >= a.Promoted+r.Deadline:
@@ -514,8 +534,8 @@ func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	return "", false
 }
 
-// retire soft-deletes the old version. With RevokeIssued, it also revokes the tokens of lagging
-// consumers and the leases created with the old value.
+// retire soft-deletes the old secret version. If r.RevokeIssued is set, it also revokes the tokens
+// of consumers that still use an old version, and the leases created with the old value.
 func (t *tx) retire(r *Rotation) (detail string) {
 	if r.Attempt.Old == 0 {
 		return ""
@@ -542,14 +562,15 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		r.Attempt.Old)
 }
 
-// endAttempt finishes the rotation attempt and adds it to the history. A promoted version stays
-// current. A pending version is destroyed for RotationGivenUp. It is kept for RotationDropped,
-// because the server may have that value.
+// endAttempt finishes the rotation attempt and adds it to the history. If the new version is
+// already current, it stays current. If the new version is still pending, it is destroyed when the
+// final state is RotationAbandoned. It is kept when the final state is RotationDropped, because the
+// target server may have that value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
 	name := ObjSecret(r.Vault, r.Path)
 	head := *find[Secret](t, name)
-	if head.Pending != 0 && state == RotationGivenUp {
+	if head.Pending != 0 && state == RotationAbandoned {
 		object := objVersion(r.Vault, r.Path, head.Pending)
 		v := *find[storedVersion](t, object)
 		v.Destroyed = true
@@ -589,22 +610,22 @@ func (b *RotationFail) apply(t *tx) outcome {
 	r.RetryAt, r.Failure, r.FailedAt = b.RetryAt, out.note, t.time
 	r.Attempt.Failures++
 	switch {
-	case !b.GiveUp:
+	case !b.Abandon:
 	case b.From == RotationIdle:
 		r.Number++
 		t.appendRotationRecord(r, RotationRecord{
-			Number: r.Number, Started: t.time, Ended: t.time, State: RotationGivenUp, Detail: out.note,
+			Number: r.Number, Started: t.time, Ended: t.time, State: RotationAbandoned, Detail: out.note,
 			Failures:  r.Tries,
 			Requested: r.Requested,
 		})
 		r.Requested, r.Reset, r.NextRun, r.Tries, r.RetryAt = false, false, b.NextRun, 0, 0
 	case b.From == RotationStaged, b.From == RotationApplied, b.From == RotationVerified:
-		r.Attempt.State, r.Attempt.Since, r.Tries, r.RetryAt = RotationGivingUp, t.time, 0, 0
+		r.Attempt.State, r.Attempt.Since, r.Tries, r.RetryAt = RotationAbandoning, t.time, 0, 0
 		if b.NextRun != 0 {
 			r.NextRun = b.NextRun
 		}
 	default:
-		return reject(CodeInvalid) // an attempt cannot be abandoned after its value is promoted
+		return reject(CodeInvalid) // an attempt cannot be abandoned once its new value is current
 	}
 	if b.From == RotationIdle {
 		r.Attempt = RotationAttempt{}
@@ -658,7 +679,7 @@ func (v *verifier) checkRotations() {
 			continue
 		}
 		switch a.State {
-		case RotationStaged, RotationApplied, RotationVerified, RotationGivingUp:
+		case RotationStaged, RotationApplied, RotationVerified, RotationAbandoning:
 			if head.Pending != a.Version || head.Current != a.Old {
 				v.reportf("rotation %q in state %d: version %d is pending, %d current, the attempt is from %d to %d",
 					name, a.State, head.Pending, head.Current, a.Old, a.Version)
@@ -676,7 +697,8 @@ func (v *verifier) checkRotations() {
 		if ended, ok := o.(*RotationRecord); ok {
 			owner := strings.TrimPrefix(name[:len(name)-5], "rotated/")
 			r := find[Rotation](v, "rotation/"+owner)
-			// The oldest record is removed when an attempt ends, not when it begins.
+			// The oldest history record is deleted only when an attempt finishes. While an attempt
+			// is in progress, the oldest record's number may therefore be one lower than usual.
 			if r == nil || ended.Number > r.Number || r.Number-ended.Number > MaxRotationRecords ||
 				r.Number-ended.Number == MaxRotationRecords && !r.inProgress() {
 				v.reportf("record %d of the rotation of %q is out of place", ended.Number, owner)

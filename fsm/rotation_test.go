@@ -44,10 +44,10 @@ func (w *rotated) advance(from, to fsm.RotationState) fsm.Command {
 	return w.leaderCommand(&fsm.RotationStep{Vault: "ml", Path: "db", ID: attempt, From: from, To: to})
 }
 
-func (w *rotated) fail(from fsm.RotationState, giveUp bool) fsm.Command {
+func (w *rotated) fail(from fsm.RotationState, abandon bool) fsm.Command {
 	return w.leaderCommand(&fsm.RotationFail{
-		Vault: "ml", Path: "db", ID: attempt, From: from, Message: "the server refuses the password",
-		RetryAt: w.Now() + 1000, GiveUp: giveUp,
+		Vault: "ml", Path: "db", ID: attempt, From: from, Message: "the server rejects the password",
+		RetryAt: w.Now() + 1000, Abandon: abandon,
 	})
 }
 
@@ -82,7 +82,8 @@ func TestRotationStepByStep(t *testing.T) {
 	if v := w.s.Versions("ml", "db"); len(v) != 2 || v[1].Stage != fsm.StagePending || v[0].Stage != fsm.StageCurrent {
 		t.Errorf("versions: %+v", v)
 	}
-	// Only the attempt can read the pending version.
+	// Only the rotation attempt itself can read the pending version. Other readers still get
+	// version 1.
 	if got := w.apply(w.Read("user/alice",
 		fsm.Ref{Vault: "ml", Path: "db"}))[0]; got.Value.([]fsm.VersionData)[0].Ref.Version != 1 {
 		t.Errorf("a reader got %+v", got)
@@ -107,7 +108,7 @@ func TestRotationStepByStep(t *testing.T) {
 	w.want(fsm.CodeSuperseded, w.advance(4, 5)) // the grace period is not over
 	w.later(60_000)
 	w.ok(w.advance(4, 5))
-	if l := w.last(); l.Detail != "the grace is over" || l.Version != 1 {
+	if l := w.last(); l.Detail != "the grace period is over" || l.Version != 1 {
 		t.Errorf("the leaf says %+v", l)
 	}
 	w.ok(w.advance(5, 7))
@@ -118,7 +119,7 @@ func TestRotationStepByStep(t *testing.T) {
 	history := w.s.RotationHistory("ml", "db")
 	if len(history) != 1 || history[0].State != fsm.RotationRetired || history[0].Version != 2 || history[0].Old != 1 ||
 		history[0].Promoted == 0 ||
-		history[0].Detail != "the grace is over" {
+		history[0].Detail != "the grace period is over" {
 		t.Errorf("history: %+v", history)
 	}
 	var kinds []fsm.EventKind
@@ -197,14 +198,14 @@ func TestRotationKeepsOthersOut(t *testing.T) {
 	w.want(fsm.CodeOK, put)
 }
 
-func TestRotationFailsAndGivesUp(t *testing.T) {
+func TestRotationFailsAndIsAbandoned(t *testing.T) {
 	w := newRotated(t, nil)
 	w.ok(w.stage(2))
 	w.want(fsm.CodeOK, w.fail(1, false))
 	if r := w.rotation(); r.Tries != 1 || r.Failure == "" || r.RetryAt == 0 || r.Attempt.State != fsm.RotationStaged {
 		t.Errorf("after a failure: %+v", r)
 	}
-	if l := w.last(); !strings.Contains(l.Detail, "refuses") || l.Version != 2 {
+	if l := w.last(); !strings.Contains(l.Detail, "rejects") || l.Version != 2 {
 		t.Errorf("the leaf says %+v", l)
 	}
 	w.ok(w.advance(1, 2))
@@ -212,7 +213,7 @@ func TestRotationFailsAndGivesUp(t *testing.T) {
 		t.Errorf("the next step began with %+v", r)
 	}
 	w.ok(w.fail(2, true))
-	if r := w.rotation(); r.Attempt.State != fsm.RotationGivingUp {
+	if r := w.rotation(); r.Attempt.State != fsm.RotationAbandoning {
 		t.Errorf("gives up: %+v", r)
 	}
 	w.want(fsm.CodeInvalid, w.fail(6, true))
@@ -220,7 +221,7 @@ func TestRotationFailsAndGivesUp(t *testing.T) {
 	if v := w.s.Versions("ml", "db"); v[1].Stage != fsm.StageDestroyed || v[0].Stage != fsm.StageCurrent {
 		t.Errorf("versions: %+v", v)
 	}
-	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationGivenUp || h[0].Failures != 2 ||
+	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationAbandoned || h[0].Failures != 2 ||
 		h[0].Detail == "" {
 		t.Errorf("history: %+v", h)
 	}
@@ -237,14 +238,14 @@ func TestRotationCannotStage(t *testing.T) {
 		t.Errorf("asked for attempt %d", got.Version)
 	}
 	c := w.leaderCommand(&fsm.RotationFail{
-		Vault: "ml", Path: "db", Message: "there is no field", GiveUp: true, NextRun: 77,
+		Vault: "ml", Path: "db", Message: "there is no field", Abandon: true, NextRun: 77,
 	})
 	w.ok(c)
 	if r := w.rotation(); r.Number != 1 || r.Requested || r.NextRun != 77 || r.Failure != "there is no field" ||
 		r.Attempt != (fsm.RotationAttempt{}) {
 		t.Errorf("%+v", r)
 	}
-	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationGivenUp || !h[0].Requested {
+	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationAbandoned || !h[0].Requested {
 		t.Errorf("history: %+v", h)
 	}
 }
@@ -285,7 +286,7 @@ func TestRotationRunPauseSetDelete(t *testing.T) {
 		t.Errorf("set: %+v", r)
 	}
 	w.ok(w.do(&fsm.RotationDelete{Vault: "ml", Path: "db", Force: true}))
-	// The server may have the new value, so it is kept and can be read.
+	// The server may already have the new value, so the new version is kept and can be read.
 	if h := w.head(); h.Rotating || h.Pending != 0 || h.Current != 1 || h.Next != 3 {
 		t.Errorf("deleted: %+v", h)
 	}
@@ -343,8 +344,9 @@ func TestRotationMakesTheFirstVersion(t *testing.T) {
 	w.want(fsm.CodeOK, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "key"}))
 }
 
-// Abandoned rotation attempts never evict the last good version.
-func TestRotationGivenUpForEver(t *testing.T) {
+// Each aborted rotation attempt uses up a version number. However many attempts are aborted, the
+// last good version is never deleted.
+func TestRotationAbandonedForEver(t *testing.T) {
 	w := newRotated(t, nil)
 	for n := uint32(2); n <= fsm.MaxVersions; n++ {
 		c := w.stage(n)
@@ -431,17 +433,17 @@ func TestWaysOutOfARotation(t *testing.T) {
 	w.ok(w.fail(fsm.RotationApplied, true))
 	w.want(fsm.CodeConflict, put(7))
 	if !w.head().Rotating {
-		t.Error("a put that was refused has ended the attempt")
+		t.Error("a put that was rejected has ended the attempt")
 	}
 	w.ok(put(1))
-	if h := w.head(); h.Rotating || h.Current != 3 || !strings.Contains(w.last().Detail, "ended rotation 1") {
-		t.Errorf("%+v, on record: %q", h, w.last().Detail)
+	if h := w.head(); h.Rotating || h.Current != 3 || !strings.Contains(w.last().Detail, "canceled rotation 1") {
+		t.Errorf("%+v, audited: %q", h, w.last().Detail)
 	}
 	if w.ok(w.do(reset), w.stage(4)); !w.rotation().Reset {
 		t.Error("the attempt is no reset")
 	}
 	if w.ok(w.fail(fsm.RotationStaged, true),
-		w.advance(fsm.RotationGivingUp, fsm.RotationGivenUp)); w.rotation().Reset {
+		w.advance(fsm.RotationAbandoning, fsm.RotationAbandoned)); w.rotation().Reset {
 		t.Error("the next attempt would be a reset too")
 	}
 }

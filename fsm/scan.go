@@ -95,8 +95,8 @@ func list[T any](s *Store, prefix string) []T {
 	return out
 }
 
-// scan yields the objects with a key prefix, including this entry's changes. It loads all of them
-// first, so it is suitable only for infrequent commands.
+// scan yields the objects with a key prefix, including changes made by the current Raft entry. It
+// loads all the objects into memory first, so it is suitable only for infrequent commands.
 func (t *tx) scan(prefix string) iter.Seq2[string, object] {
 	found := maps.Collect(t.s.scan(prefix, ""))
 	change := func(name string, o object) {
@@ -132,9 +132,9 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the keys with a prefix, beginning at the given start key, including changes by
-// earlier records of this entry. Unlike scan, it is lazy and decodes nothing, so it is suitable for
-// large indexes.
+// names yields the database keys with a prefix, beginning at the given start key. It includes
+// changes made by earlier commands in the current Raft entry. Unlike scan, it is lazy and decodes
+// nothing, so it is suitable for large indexes.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)
@@ -170,7 +170,8 @@ func (t *tx) names(prefix, from string) iter.Seq[string] {
 	}
 }
 
-// count returns the number of keys with the given prefix, ignoring changes by the current record.
+// count returns the number of keys with the given prefix, ignoring changes made by the current
+// command.
 func (t *tx) count(prefix string) (n int) {
 	for range t.names(prefix, "") {
 		n++
@@ -178,8 +179,8 @@ func (t *tx) count(prefix string) (n int) {
 	return n
 }
 
-// The methods below page through lists of any length. Each reads little more than its caller
-// consumes.
+// The methods below iterate over lists of any length. They read in small batches, so a caller that
+// stops early does not pay for the rest of the list.
 
 // UsersAfter yields the users whose names sort after the given one, in order; "" yields all.
 func (s *Store) UsersAfter(after string) iter.Seq2[string, User] {
@@ -216,8 +217,8 @@ func (s *Store) LeaseRolesAfter(vault, after string) iter.Seq2[string, LeaseRole
 	return listAfter[LeaseRole](s, ObjLeaseRole(vault, ""), after)
 }
 
-// RotationsAfter is like UsersAfter, for the rotations of one vault, by path. With vault == "" it
-// yields all rotations, by VAULT/PATH.
+// RotationsAfter is like UsersAfter, for the rotations of one vault, sorted by path. If vault is
+// "", it yields the rotations of all vaults, sorted by VAULT/PATH.
 func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] {
 	if vault == "" {
 		return listAfter[Rotation](s, "rotation/", after)

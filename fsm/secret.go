@@ -7,34 +7,34 @@ import (
 	"time"
 )
 
-// Secret holds the version numbers of a path, and is also called the path's head. Each version is a
-// separate object (Store.Versions), so the cost of a write does not depend on the number of
-// versions.
+// Secret holds the version numbers of a secret path. The code also calls this object the path's
+// "head". Each version is a separate object (Store.Versions), so the cost of a write does not
+// depend on the number of versions.
 type Secret struct {
 	Vault, Path string
-	Current     uint32 // number of the current version; 0: none
-	Previous    uint32 // the version that was current before; 0: none
+	Current     uint32 // number of the current version, or 0 if there is none
+	Previous    uint32 // number of the previously current version, or 0 if there is none
 	Oldest      uint32 // number of the oldest version that is kept
-	Next        uint32 // number of the next version; 1 for a path that never had one
-	Pending     uint32 // a rotation's new version before it is promoted; 0: none
+	Next        uint32 // number that the next version will get, starting at 1
+	Pending     uint32 // version that a rotation has created but not yet made current, or 0
 	Rotating    bool   // a rotation is in progress, including its grace period
 	Changed     uint64
 }
 
 func (o *Secret) changed() uint64 { return o.Changed }
 
-// Ref names one version of a secret. Version 0 is the current one.
+// Ref identifies one version of a secret. A Version of 0 means the current version.
 type Ref struct {
 	Vault, Path string
 	Version     uint32
 }
 
-// Stage is the current status of a version.
+// Stage is the lifecycle status of a secret version.
 type Stage uint8
 
 // Stages of a version.
 const (
-	StagePending   Stage = 1 // created by a rotation and not promoted yet
+	StagePending   Stage = 1 // created by a rotation, and not yet made current
 	StageCurrent   Stage = 2
 	StagePrevious  Stage = 3
 	StageOld       Stage = 4
@@ -47,12 +47,12 @@ type Version struct {
 	Stage   Stage
 	Created int64
 	By      string
-	Deleted int64  // cluster time of its soft deletion; 0: not deleted
+	Deleted int64  // cluster time of the soft deletion, or 0 if the version is not deleted
 	Size    uint32 // bytes of ciphertext
 }
 
-// storedVersion is the stored form of a Version. The stage is not stored, because it can be derived
-// from the path's Secret.
+// storedVersion is the stored form of a Version. It omits the Stage field, which is derived from
+// the version numbers in the Secret object.
 type storedVersion struct {
 	Number    uint32
 	Created   int64
@@ -61,7 +61,7 @@ type storedVersion struct {
 	Destroyed bool
 	Size      uint32
 
-	Fingerprint []byte // request fingerprint, if a SecretPutOnce stored the version
+	Fingerprint []byte // fingerprint of the request that wrote the version; set only by SecretPutOnce
 }
 
 func (v *storedVersion) describe(head *Secret) Version {
@@ -79,8 +79,8 @@ func (v *storedVersion) describe(head *Secret) Version {
 	return Version{Number: v.Number, Stage: stage, Created: v.Created, By: v.By, Deleted: v.Deleted, Size: v.Size}
 }
 
-// EncryptedValue is the ciphertext of one version, with its data key wrapped by the given
-// generation of the vault's key.
+// EncryptedValue is the ciphertext of one secret version. The value is encrypted under its own data
+// key. WrappedKey holds that data key, encrypted under the given generation of the vault's key.
 type EncryptedValue struct {
 	Format     uint8
 	Generation uint32
@@ -95,13 +95,15 @@ type VersionData struct {
 	Data    EncryptedValue
 }
 
-// ReadVersions releases the ciphertexts of 1 to MaxRefs versions, either all or none. The command
-// must have one Audit per reference. Result.Value is a []VersionData in the order of Refs.
+// ReadVersions reads the ciphertexts of 1 to MaxRefs secret versions. If any version is
+// unavailable, none is returned. The command must have one Audit per reference. Result.Value is a
+// []VersionData in the order of Refs.
 type ReadVersions struct{ Refs []Ref }
 
-// SecretPut appends a version. Version must be the path's next number, otherwise the result is
-// CodeSuperseded. With CAS >= 0 the current version must have that number (0: there must be none),
-// otherwise the result is CodeConflict.
+// SecretPut adds a version to a secret. Version must be the secret's next version number, or the
+// result is CodeSuperseded. If CAS (check-and-set) is not negative, it must equal the current
+// version number, or the result is CodeConflict. A CAS of 0 requires that there is no current
+// version.
 type SecretPut struct {
 	Vault, Path string
 	Version     uint32
@@ -109,21 +111,24 @@ type SecretPut struct {
 	Data        EncryptedValue
 }
 
-// SecretPutOnce is a check-and-set SecretPut for clients whose retries have new request IDs. The
-// command counts as a duplicate, and returns version CAS+1, if that version is readable, is younger
-// than PutOnceWindow, and was written by the same principal with the same fingerprint.
+// SecretPutOnce is a check-and-set SecretPut for clients that use a new request ID for each retry.
+// Such retries are recognized by looking at version CAS+1 instead. The command counts as a
+// duplicate, and returns that version, if the version:
+//   - is readable,
+//   - is younger than PutOnceWindow, and
+//   - was written by the same principal with the same request fingerprint.
 type SecretPutOnce SecretPut
 
 // PutOnceWindow is how long retries of a SecretPutOnce are recognized as duplicates.
 const PutOnceWindow = 5 * time.Minute
 
-// SecretPurge removes a path with its metadata and versions, so version numbers restart at 1. The
-// result is CodeConflict while a rotation, a lease role or a live consumer relies on the version
-// numbers.
+// SecretPurge removes a secret with all its metadata and versions, so version numbers restart at 1.
+// The result is CodeConflict while a rotation, a lease role or a live consumer relies on the
+// secret's version numbers.
 type SecretPurge struct{ Vault, Path string }
 
-// SecretDelete soft-deletes versions, which SecretRestore undoes. Without Versions, it deletes the
-// current one.
+// SecretDelete soft-deletes versions of a secret. SecretRestore undoes the deletion. If the
+// Versions field is empty, the current version is deleted.
 type SecretDelete struct {
 	Vault, Path string
 	Versions    []uint32
@@ -135,12 +140,12 @@ type SecretRestore SecretDelete
 // SecretDestroy removes the values of versions permanently.
 type SecretDestroy SecretDelete
 
-// ObjSecret returns the key "secret/VAULT/PATH" of a path of a vault.
+// ObjSecret returns the database key of a secret, "secret/VAULT/PATH".
 func ObjSecret(vault, path string) string { return "secret/" + vault + "/" + path }
 
 const (
-	prefixVersion = "version/" // what is known of a version
-	prefixData    = "data/"    // its ciphertext
+	prefixVersion = "version/" // metadata of a version
+	prefixData    = "data/"    // ciphertext of a version
 )
 
 func versionPrefix(vault, path string) string {
@@ -155,13 +160,13 @@ func objData(vault, path string, number uint32) string {
 	return prefixData + vault + "/" + path + "\x00" + string(be32(number))
 }
 
-// Secret returns the version numbers of a path.
+// Secret returns the version numbers of a secret, and whether the secret exists.
 func (s *Store) Secret(vault, path string) (Secret, bool) {
 	return read[Secret](s, ObjSecret(vault, path))
 }
 
-// Secrets lists up to limit paths in a vault that have the given prefix. The after argument is the
-// exclusive start of the page.
+// Secrets lists up to limit paths in a vault that have the given prefix. The list starts after the
+// path given in the `after` argument.
 func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	var out []Secret
 	root := ObjSecret(vault, "")
@@ -191,8 +196,9 @@ func (s *Store) Versions(vault, path string) []Version {
 	return out
 }
 
-// VersionData returns the ciphertext of a version without auditing the read. It is only for
-// re-encryption and tests. Values must be released through ReadVersions.
+// VersionData returns the ciphertext of a version without auditing the read. Use it only for
+// re-encryption and in tests. Values for clients must be read with the ReadVersions command, which
+// is audited.
 func (s *Store) VersionData(vault, path string, number uint32) (VersionData, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -204,8 +210,8 @@ func (s *Store) VersionData(vault, path string, number uint32) (VersionData, boo
 	return VersionData{Ref: Ref{vault, path, number}, Created: v.Created, Data: *data}, true
 }
 
-// apply releases the ciphertexts of all references or of none. Each reference has its own audit
-// record with the number of the version.
+// apply returns the ciphertexts of all referenced versions, or none if any is unavailable. Each
+// reference gets its own audit record, which includes the version number.
 func (b *ReadVersions) apply(t *tx) outcome {
 	n := len(b.Refs)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
@@ -214,8 +220,9 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
 
-// release resolves refs and stores their result codes in codes[:len(refs)]. It releases nothing
-// unless every element of codes is CodeOK, including any later elements that the caller has set.
+// release reads the referenced secret versions, and stores their result codes in codes[:len(refs)].
+// Any further elements of codes hold the results of other checks that the caller has made. The
+// values are returned only if every code is CodeOK.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -253,12 +260,12 @@ func (t *tx) resolve(ref Ref) (VersionData, Code) {
 		v.Ref.Version = head.Current
 	}
 	if head.Pending != 0 && v.Ref.Version == head.Pending {
-		return v, CodeNotFound // only the rotation may read a version that is not promoted yet
+		return v, CodeNotFound // a pending version can be read only by the rotation that created it
 	}
 	return t.version(v.Ref)
 }
 
-// version returns a version by its number.
+// version returns the secret version with exactly the number ref.Version.
 func (t *tx) version(ref Ref) (VersionData, Code) {
 	v := VersionData{Ref: ref}
 	version := find[storedVersion](t, objVersion(ref.Vault, ref.Path, v.Ref.Version))
@@ -278,8 +285,9 @@ func (t *tx) version(ref Ref) (VersionData, Code) {
 	return v, CodeOK
 }
 
-// apply appends a version. The value was encrypted for a specific version number and key
-// generation. If either has changed since, the proposer must encrypt the value again.
+// apply adds a version to a secret. The ciphertext is bound to a specific version number and key
+// generation. If either is outdated by now, the command is rejected, and the proposing node must
+// encrypt the value again.
 func (b *SecretPut) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || !isPath(b.Path) || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
 		return reject(CodeInvalid)
@@ -296,7 +304,8 @@ func (b *SecretPut) apply(t *tx) outcome {
 	out := wroteVersion(b.Version)
 	if head.Rotating {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
-			// This write would replace a value that the rotation has made valid on the server.
+			// Reject writes while a rotation is making progress. A write would replace the value
+			// that the rotation has set on the target server.
 			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
 		}
 		head = *find[Secret](t, name)
@@ -408,8 +417,9 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		if c.expires() > t.time {
 			return reject(CodeConflict)
 		}
-		t.keepAsRecipient(c) // the consumer may still use its other secrets
-		t.dropConsumer(c)    // a consumer that returns must register again
+		// the consumer's registration has expired, but its process may still be using other secrets
+		t.keepAsRecipient(c)
+		t.dropConsumer(c) // if the consumer comes back, it must register again
 	}
 	for number := head.Oldest; number < head.Next; number++ {
 		t.del(objVersion(b.Vault, b.Path, number))
@@ -472,8 +482,8 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			// Clear the fingerprint too: anyone with the cluster's keys could use it to confirm a
-			// guess of the value.
+			// Clear the request fingerprint too. Anyone with the cluster's keys could use it to
+			// confirm a guess of the destroyed value.
 			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)
@@ -494,7 +504,8 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	return done()
 }
 
-// rotationNeeds reports whether the rotation that is in progress may still log in with a version.
+// rotationNeeds reports whether the rotation in progress may still need the given version to log in
+// to the target server.
 func (s *Secret) rotationNeeds(number uint32) bool {
 	return number == s.Pending || number == s.Current || number == s.Previous
 }
@@ -517,7 +528,7 @@ func (v *verifier) checkSecrets() {
 			v.reportf("secret %q: %+v", name, *head)
 		}
 		if r := find[Rotation](v, ObjRotation(head.Vault, head.Path)); head.Rotating != (r != nil && r.inProgress()) {
-			v.reportf("secret %q: an attempt is under way is %t, its rotation disagrees", name, head.Rotating)
+			v.reportf("secret %q: its in-progress flag is %t, its rotation disagrees", name, head.Rotating)
 		}
 		current := 0
 		for n := head.Oldest; n < head.Next; n++ {

@@ -2,35 +2,36 @@ package fsm
 
 import "time"
 
-// A sink receives the audit log, and the retention period determines how long nodes keep it.
-// Changing either can destroy evidence, so a change requires two people and a delay:
+// A sink is an external destination for the audit log. The retention period determines how long
+// nodes keep the log. Changing a sink or the retention period can destroy evidence, so a change
+// requires two users and a delay:
 //
-//	SinkPropose ──▶ SinkConfirm, by another person ──▶ SinkDelay ──▶ SinkEnact, by the leader
+//	SinkPropose ──▶ SinkConfirm, by another user ──▶ SinkDelay ──▶ SinkEnact, by the leader
 //
-// SinkCancel discards a change that is not enacted yet.
+// SinkCancel discards a change that has not taken effect yet.
 
 const (
-	SinkDelay = 24 * time.Hour // cluster time from the confirmation of a change until it takes effect
+	SinkDelay = 24 * time.Hour // delay, in cluster time, from confirming a change until it takes effect
 	MaxSinks  = 16             // limit on active and proposed sinks together
 )
 
 // Sink describes a destination of the audit log.
 type Sink struct {
 	Name       string
-	ID         [8]byte // random; preserved unless Kind, Archive or an option other than "ca" changes
+	ID         [8]byte // random; replaced when Kind, Archive or any option except "ca" changes
 	Kind       string
 	Options    TargetOptions
-	Credential []byte // ciphertext under the audit key, bound to Name and ID; empty: none
+	Credential []byte // optional; encrypted under the cluster's audit key, and bound to Name and ID
 	Private    bool   // the sink also receives client addresses, reasons and claims
-	Archive    bool   // nodes can prune records after reading them back from this sink
-	LockFor    int64  // how long archive objects are locked, in ms
-	From       uint64 // number of the first audit record sent to a new sink
-	MAC        []byte // set only once the sink is active
+	Archive    bool   // nodes may prune audit records once they have read them back from this sink
+	LockFor    int64  // how long objects in the archive are locked against deletion, in ms
+	From       uint64 // sequence number of the first audit record to send when the sink is created
+	MAC        []byte // empty while the sink is only proposed
 	Changed    uint64
 }
 
-// Retention is how long nodes keep audit records. It is also the command that extends this period,
-// which needs no second approver.
+// Retention is how long nodes keep audit records. It can also be applied as a command that extends
+// the period. An extension needs no second approver.
 type Retention struct {
 	Keep    int64 // retention period in ms; 0: forever
 	MAC     []byte
@@ -40,10 +41,10 @@ type Retention struct {
 // SinkChange is a pending change to a sink or to the retention period. At most one change can be
 // pending per sink, and one for the retention period.
 type SinkChange struct {
-	ID     string // random; the confirmation refers to it, so a reviewed change cannot be swapped
-	Sink   Sink   // if Sink.Name is empty, the change is to the retention period
+	ID     string // random; SinkConfirm refers to this ID, so a change cannot be replaced after its review
+	Sink   Sink   // an empty Sink.Name means that the retention period is changed instead
 	Delete bool   // delete the sink named Sink.Name
-	Keep   int64  // the new Retention.Keep
+	Keep   int64  // new retention period (see Retention.Keep)
 	By     string
 	MAC    []byte
 
@@ -51,8 +52,9 @@ type SinkChange struct {
 	Changed      uint64
 }
 
-// SinkCursor records a sink's progress. It has no MAC: it grants nothing, and the record numbers
-// would reveal a gap.
+// SinkCursor records how much of the audit log was delivered to a sink. It has no MAC, because it
+// grants no access. If it were edited to skip records, the receiver would see a gap in the record
+// numbers.
 type SinkCursor struct {
 	Next       uint64 // records below this number have been delivered
 	ResendFrom uint64 // records in [ResendFrom, ResendTo) are waiting to be resent
@@ -64,8 +66,8 @@ type SinkCursor struct {
 // the retention period is already pending.
 type SinkPropose struct{ Change SinkChange }
 
-// SinkConfirm confirms a pending change, which starts its SinkDelay. The result is CodeDenied for
-// the person who proposed the change.
+// SinkConfirm confirms a pending change, which can then take effect after SinkDelay. The result is
+// CodeDenied if the confirming user also proposed the change.
 type SinkConfirm struct {
 	ID  string
 	By  string
@@ -76,7 +78,8 @@ type SinkConfirm struct {
 // SinkCancel discards a pending change.
 type SinkCancel struct{ ID string }
 
-// SinkEnact applies a confirmed change. The result is CodeDenied before the change is due.
+// SinkEnact applies a confirmed change. The result is CodeDenied before the time in
+// SinkConfirm.Due.
 type SinkEnact struct {
 	ID  string
 	MAC []byte // MAC of the object that SinkChange.Result returns
@@ -90,8 +93,8 @@ type SinkEnactNow struct {
 }
 
 // SinkAdvance updates a sink's delivery cursor. The result is CodeConflict if the sink or its
-// cursor has changed since the leader read them. The command is not audited, because delivering its
-// audit record would move the cursor again.
+// cursor has changed since the leader read them. The command is not audited: its own audit record
+// would have to be delivered too, which would cause an endless series of updates.
 type SinkAdvance struct {
 	Name     string
 	ID       [8]byte
@@ -106,13 +109,15 @@ type SinkResend struct {
 }
 
 const (
-	ObjSinks     = "sinks"     // changes with every sink, change and retention, but not with cursors
-	ObjRetention = "retention" // the key of the singleton Retention
+	// ObjSinks is the database key of an object that changes whenever a sink, a pending change or
+	// the retention period changes. Updating a sink's cursor does not affect the object.
+	ObjSinks     = "sinks"
+	ObjRetention = "retention" // database key of the Retention object
 
 	prefixSinkChange = "sinkchange/"
 )
 
-// ObjSink returns the key "sink/NAME" of a sink.
+// ObjSink returns the database key of an audit sink, "sink/NAME".
 func ObjSink(name string) string { return "sink/" + name }
 
 func objSinkCursor(name string) string { return "sinkcursor/" + name }
@@ -152,7 +157,7 @@ func (b SinkConfirm) MACBody() []byte { return tuple(nil).text(b.ID).text(b.By).
 // OfRetention reports whether the change is to the retention period rather than to a sink.
 func (o SinkChange) OfRetention() bool { return o.Sink.Name == "" }
 
-// Confirmed reports whether a second person has confirmed the change.
+// Confirmed reports whether a second user has confirmed the change.
 func (o SinkChange) Confirmed() bool { return o.Confirmation.ID == o.ID }
 
 // Result returns the Sink or Retention that results from the change.
@@ -163,7 +168,8 @@ func (o SinkChange) Result() MACed {
 	return o.Sink
 }
 
-// Shortens reports whether the given retention period (in ms; 0: forever) is shorter than o.
+// Shortens reports whether the given retention period is shorter than o.Keep. Both are in ms, and 0
+// means forever.
 func (o Retention) Shortens(keep int64) bool { return keep != 0 && (o.Keep == 0 || keep < o.Keep) }
 
 // Sink returns the active sink with the given name.
@@ -236,7 +242,8 @@ func (b *SinkConfirm) apply(t *tx) outcome {
 		return reject(CodeDenied)
 	case c.Confirmed():
 		return reject(CodeExists)
-	case b.Due < t.time+millis(SinkDelay): // cluster time has advanced since the proposer computed Due
+	// cluster time has advanced since Due was computed, so the delay would be too short
+	case b.Due < t.time+millis(SinkDelay):
 		return superseded(ObjSinks)
 	}
 	t.putSinkChange(*c, *b)
@@ -276,8 +283,9 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		t.del(ObjSink(s.Name))
 		t.del(objSinkCursor(s.Name))
 	default:
-		// An updated sink resumes at its cursor, but a relocated archive needs all records that the
-		// nodes still have.
+		// An updated sink normally keeps its delivery cursor. Reset the cursor for a new sink, and
+		// for an archive whose ID changed. A changed ID means a new location, which needs all
+		// records that the nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
 			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.audit.Size())})
 		}
@@ -329,8 +337,8 @@ func (b *SinkResend) apply(t *tx) outcome {
 	return done()
 }
 
-// unconfirmSinkChanges clears all confirmations after a clock correction, because their delays were
-// based on the wrong time.
+// unconfirmSinkChanges clears the confirmations of all pending sink changes. It is called after a
+// clock correction, because the changes' due times were computed from the wrong cluster time.
 func (t *tx) unconfirmSinkChanges() {
 	for _, c := range all[SinkChange](t, prefixSinkChange) {
 		t.putSinkChange(*c, SinkConfirm{})

@@ -28,15 +28,15 @@ func (s *Store) OpenSnapshots(opts snapshot.Options) (*snapshot.Store, error) {
 	return snapshot.Open(opts)
 }
 
-// Snapshot implements raft.FSM. It only records the position, and never fails. Persist writes the
-// files while Apply continues.
+// Snapshot implements raft.FSM. It only notes the current Raft position, and never fails. The files
+// are written later by Persist, concurrently with Apply.
 func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
 	return &fsmSnapshot{store: s, at: s.Position()}, nil
 }
 
-// fsmSnapshot is the position at which Raft requested a snapshot. The files that Persist writes may
-// contain a few later entries. The position stored in the files includes those entries, so Apply
-// skips them when Raft replays them.
+// fsmSnapshot holds the position at which Raft requested a snapshot. Apply keeps running, so the
+// files that Persist writes may contain a few later entries. The files also record the last entry
+// that they contain, so Apply skips those entries when Raft replays them.
 type fsmSnapshot struct {
 	store *Store
 	at    Position
@@ -45,8 +45,8 @@ type fsmSnapshot struct {
 // Release implements raft.FSMSnapshot.
 func (*fsmSnapshot) Release() {}
 
-// Persist implements raft.FSMSnapshot. It fails if the store was closed or restored since Snapshot,
-// and on I/O errors.
+// Persist implements raft.FSMSnapshot. It fails on I/O errors, and if the store was closed or
+// restored after Snapshot was called.
 func (p *fsmSnapshot) Persist(to raft.SnapshotSink) error {
 	if own, ok := to.(*snapshot.Sink); ok {
 		return p.checkpoint(own)
@@ -100,9 +100,11 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 }
 
 // flushUpTo flushes all applied entries to disk, and returns the database, which the caller must
-// release. Raft's index can be ahead of the last command because of Raft's internal entries. The
-// stored position then advances to the given index; otherwise the state would appear older than its
-// snapshot, and be restored on every start.
+// release.
+//
+// The given index can be ahead of the store's position, because Raft's internal entries never reach
+// the store. In that case flushUpTo advances the stored position to that index. Otherwise the state
+// would appear older than its snapshot, and the snapshot would be restored on every start.
 func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

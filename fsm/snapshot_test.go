@@ -77,7 +77,7 @@ func untouched(t *testing.T, r *replica) (check func()) {
 
 // A stream that is corrupted, truncated or too long is rejected with a clear error, and changes
 // nothing.
-func TestDamagedStreamIsRefused(t *testing.T) {
+func TestDamagedStreamIsRejected(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 30)
 	data := streamOf(t, from)
@@ -116,7 +116,7 @@ func TestDamagedStreamIsRefused(t *testing.T) {
 	fsmtest.Check(t, from.store, r.store)
 }
 
-func TestOtherClustersSnapshotIsRefused(t *testing.T) {
+func TestOtherClustersSnapshotIsRejected(t *testing.T) {
 	from := newReplica(t)
 	other := &fsmtest.Builder{}
 	genesis := other.Command("x", "genesis", "", &fsm.Genesis{
@@ -364,7 +364,7 @@ func TestRecoverRule(t *testing.T) {
 		}
 		return r
 	}
-	refused := func(name, problem string, change func(*replica)) {
+	rejected := func(name, problem string, change func(*replica)) {
 		t.Run(name, func(t *testing.T) {
 			r := full()
 			change(r)
@@ -382,12 +382,12 @@ func TestRecoverRule(t *testing.T) {
 		}
 	}
 	t.Run("whole", func(t *testing.T) { must(reopen(full())) })
-	refused("log lost behind the snapshot", "ahead of the log", func(r *replica) {
+	rejected("log lost behind the snapshot", "ahead of the log", func(r *replica) {
 		random := &fsmtest.Builder{Index: 30, Term: 1}
 		r.store.Apply(random.Entry(random.Command("user/a", "x", "", nil)))
 		must(r.store.Close()) // flushes an entry that the log lacks
 	})
-	refused("log of another term", "has term 5", func(r *replica) {
+	rejected("log of another term", "has term 5", func(r *replica) {
 		random := &fsmtest.Builder{Index: 30, Term: 1}
 		entry := random.Entry(random.Command("user/a", "x", "", nil))
 		r.store.Apply(entry)
@@ -395,7 +395,7 @@ func TestRecoverRule(t *testing.T) {
 		entry.Term = 5
 		must(r.log.StoreLog(entry))
 	})
-	refused("hole", "missing between", func(r *replica) {
+	rejected("hole", "missing between", func(r *replica) {
 		must(r.log.StoreLog(&raft.Log{Index: 33, Term: 1}))
 		must(r.log.DeleteRange(21, 32))
 	})
@@ -461,8 +461,9 @@ func TestRecoverRule(t *testing.T) {
 	})
 }
 
-// Raft's index may be past the last command. Taking a snapshot advances the state's position to
-// that index. Otherwise every later start would needlessly restore the snapshot.
+// Raft's index may be past the last command, because not every log entry is a command. Taking a
+// snapshot advances the state's position to Raft's index. Otherwise the state would look older than
+// the snapshot, and every later start would needlessly restore the snapshot.
 func TestSnapshotMovesThePosition(t *testing.T) {
 	r := newReplica(t)
 	historyOf(r, 20)

@@ -7,21 +7,23 @@ import (
 	"strings"
 )
 
-// Users can log in through their organization's identity provider (single sign-on). Users and
-// provider accounts map one to one. The token of such a login has no Binding. Its IssuerEpoch is
-// SSOProvider.Changed and its BindingEpoch is SSOAccount.ID, so it becomes invalid when the
-// provider or the account changes.
+// Users can log in through their organization's identity provider (single sign-on, SSO). Each user
+// can be bound to one account at the provider, and each account to one user. The Token of an SSO
+// login has an empty Binding field. Its IssuerEpoch field holds SSOProvider.Changed, and its
+// BindingEpoch field holds SSOAccount.ID. The token becomes invalid when either value no longer
+// matches, that is, when the provider or the account changes.
 
-// SSOProvider is the OpenID Connect provider through which users log in. As a command, it replaces
-// the previous provider.
+// SSOProvider is the OpenID Connect provider through which users log in. When applied as a command,
+// it replaces the previous provider.
 type SSOProvider struct {
-	URL             string // issuer URL (the iss claim)
-	ClientID        string
-	ClientSecret    []byte // encrypted under the audit key
-	CA              []byte // PEM CA certificates; see Issuer.CA
+	URL          string // issuer URL (the iss claim)
+	ClientID     string
+	ClientSecret []byte // encrypted under the cluster's audit key
+	// PEM CA certificates for TLS connections to the provider; if empty, system roots are used
+	CA              []byte
 	Local           bool
 	DeviceCode      bool // the CLI can log in with the device flow (RFC 8628)
-	DeviceEngineers bool // SecurityEngineers may also use the device flow
+	DeviceEngineers bool // users with the SecurityEngineer role may also use the device flow
 	By              string
 	MAC             []byte
 	Changed         uint64
@@ -32,7 +34,7 @@ type SSOAccount struct {
 	User            string
 	Issuer, Subject string
 	ID              uint64 // random identifier of this binding
-	By              string // creator of the one-time link that bound the account
+	By              string // who created the one-time link that was used to bind the account
 	Created         int64
 	MAC             []byte
 	Changed         uint64
@@ -41,27 +43,27 @@ type SSOAccount struct {
 // ssoSubject is an index entry that maps an SSO account to its user.
 type ssoSubject struct{ User string }
 
-// SSODelete removes the provider. Accounts stay bound, and become usable again if a provider with
-// their issuer is configured.
+// SSODelete removes the SSO provider. Accounts stay bound to their users, and become usable again
+// if a provider with the same issuer URL is configured.
 type SSODelete struct{}
 
-// SSOUnbind removes the binding between a user and an account.
+// SSOUnbind removes the binding between a user and an SSO account.
 type SSOUnbind struct{ User string }
 
-// SSOLogin stores the token of a single sign-on login. If Link is set, it first redeems that
-// one-time link and binds Account.
+// SSOLogin stores the token of a single sign-on login. If the Link field is set, the command first
+// redeems that one-time link, and binds the SSO account in the Account field to the user.
 type SSOLogin struct {
 	Token         Token
-	Ticket        []byte // hash that identifies the login; single use
+	Ticket        []byte // hash that identifies this login attempt; each hash is accepted only once
 	TicketExpires int64
 	Link          []byte // hash of a one-time link, or empty
 	Account       SSOAccount
 }
 
-// ObjSSO is the key of the singleton SSOProvider.
+// ObjSSO is the database key of the cluster's only SSOProvider.
 const ObjSSO = "sso"
 
-// ObjSSOAccount returns the key "ssoaccount/USER" of the account of a user.
+// ObjSSOAccount returns the database key of a user's SSO account, "ssoaccount/USER".
 func ObjSSOAccount(user string) string { return "ssoaccount/" + user }
 
 func objSSOSubject(issuer, subject string) string {
@@ -77,8 +79,8 @@ func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
 
-// SSOAccountOf looks up an account by issuer and subject. The index has no MAC, so the match is
-// confirmed against the account itself.
+// SSOAccountOf looks up an SSO account by issuer and subject. The lookup index is not protected by
+// a MAC, so SSOAccountOf also compares the issuer and subject stored in the account.
 func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
 	a, ok := s.SSOAccount(index.User)

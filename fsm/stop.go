@@ -2,10 +2,10 @@ package fsm
 
 import "slices"
 
-// PrincipalStop atomically disables a principal and requests emergency rotations of secrets. Each
-// current value is revoked as soon as its successor is promoted, regardless of grace period,
-// consumers and promised lifetimes. Secrets without a rotation are skipped, so that they cannot
-// prevent the principal from being disabled.
+// PrincipalStop atomically disables a principal and requests emergency rotations of the listed
+// secrets. Each rotation revokes the old value as soon as the new value is current. It does not
+// wait for the grace period, or for clients that still use the old value. Secrets that have no
+// rotation configured are skipped, so that they cannot prevent the principal from being disabled.
 type PrincipalStop struct {
 	Disable PrincipalDisable
 	Rotate  []RotationRun
@@ -15,7 +15,7 @@ type PrincipalStop struct {
 // disabled.
 type exposure struct {
 	Through   uint32 // versions up to and including this one are exposed
-	Principal string // the most recently stopped principal
+	Principal string // the principal that PrincipalStop disabled most recently
 }
 
 func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
@@ -31,8 +31,8 @@ func (s *Store) WithoutGrace(r *Rotation) bool {
 	return ok && e.skipsGrace(r)
 }
 
-// TokensOf returns up to limit tokens of a principal that are valid at a cluster time. It reads all
-// tokens of the cluster.
+// TokensOf returns up to limit tokens of a principal that are valid at the given cluster time. It
+// has to scan all tokens in the cluster.
 func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 	for _, t := range listAfter[storedToken](s, ObjToken(nil), "") {
 		if t.Token.Principal != principal || t.Token.Expires <= now {
@@ -47,7 +47,8 @@ func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 	return out
 }
 
-// ConsumersOf returns the secrets that a principal's consumers use, up to limit entries.
+// ConsumersOf returns up to limit entries that describe which secrets a principal's registered
+// consumers use.
 func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 	for _, c := range listAfter[consumer](s, ObjConsumer(principal, ""), "") {
 		for i := range c.Uses {
@@ -88,11 +89,14 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		}
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
-		// Repeating PrincipalStop does not mark the value from the first stop's rotation as
-		// exposed.
+		// Mark the current version as exposed to the principal. Skip this if the command repeats an
+		// earlier PrincipalStop whose rotation is still running, because that rotation's value was
+		// created after the principal was disabled.
 		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
-			r.Requested = r.Requested || !r.Attempt.Pending() // a pending value has not been released to anyone
+			// Request a new rotation, unless the running attempt has a new value that is not
+			// current yet. The principal cannot have read such a value.
+			r.Requested = r.Requested || !r.Attempt.Pending()
 		}
 		t.putRotation(&r)
 		t.touchMark(ObjRotations)

@@ -22,8 +22,9 @@
 // last change, and is set by Apply. A field named MAC authenticates the object; see MACed. A field
 // named By holds the principal who made the change.
 //
-// A command (a Body) reports failure with a Code in its Result, not with an error. Names that begin
-// with Obj are the keys of stored objects, for Read.Object and Store.Index.
+// A command (a Body) reports failure with a Code in its Result, not with an error. Constants and
+// functions whose names begin with Obj give the database keys of stored objects, for use in
+// Read.Object and with Store.Index.
 package fsm
 
 import (
@@ -54,24 +55,24 @@ var errClosed = errors.New("state store is closed")
 // Options configures a Store. Dir is required.
 type Options struct {
 	Dir    string
-	FS     vfs.FS // nil: the operating system's file system
+	FS     vfs.FS // if nil, the operating system's file system is used
 	Logger *slog.Logger
 	// Halt is called with the reason when this node cannot safely continue. It should exit the
 	// process. If it returns, the store panics.
 	Halt func(error)
 	// Level is the highest feature level that this node supports. 0 means HighestLevel. Upgrade
-	// tests set it.
+	// tests set it to simulate other builds.
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // if nil, no metrics are registered
 }
 
 // Position identifies the last applied Raft entry.
 type Position struct {
 	Index, Term uint64
-	RestoreID   uint64 // identifies the last restore of a snapshot or backup; 0: none
+	RestoreID   uint64 // identifies the last restore from a snapshot or backup; 0 if there was none
 }
 
 // Store is the state machine. It is safe for concurrent use. Its getters read this node's applied
@@ -90,15 +91,15 @@ type Store struct {
 	highestLevel uint32 // highest feature level that this build supports
 
 	// mu guards the committed state. Apply and Restore hold the write lock while they publish
-	// changes. All reads under one read lock therefore see the same entry, and a reader never
-	// caches an outdated object.
+	// changes. All reads under one read lock therefore see the state after the same Raft entry, and
+	// a reader never caches an outdated object.
 	mu        sync.RWMutex
 	db        *db.DB
 	cache     *db.Cache
 	position  Position
 	time      int64 // cluster time, Unix milliseconds
 	auditSize uint64
-	history   uint64 // ID of the event history (event.go); the same on all nodes, unlike position.RestoreID
+	history   uint64 // event history ID (see Cursor); the same on all nodes, unlike position.RestoreID
 	closed    bool
 
 	changed, notable, emitted broadcast
@@ -106,35 +107,37 @@ type Store struct {
 
 	exporting sync.Mutex // allows one Export at a time
 
-	// applying is held by all writers: Apply, Restore, StoreConfiguration, BootstrapRestored, and
-	// snapshots, which may advance the position.
+	// The applying mutex is held by everything that writes to the database: Apply, Restore,
+	// StoreConfiguration and BootstrapRestored. Taking a snapshot also holds it, because that may
+	// advance the stored position.
 	applying sync.Mutex
 	// The following fields are guarded by the applying mutex.
 	auditWriter auditlog.Writer
 	sweeps      sweeps
 }
 
-// Keys of replicated counters. Each value is 8 bytes, big-endian.
+// Database keys of replicated counters. Each value is 8 bytes, big-endian.
 const (
 	keyTime    = "time"  // cluster time in ms
-	keySize    = "size"  // leaves of the audit tree
-	keyHistory = "epoch" // number of the history of events
+	keySize    = "size"  // number of records in the audit log
+	keyHistory = "epoch" // event history ID (see Cursor)
 )
 
-// Keys of node-local data. They sort before all replicated keys.
+// Database keys of node-local data. They sort before all replicated keys.
 const (
 	localPrefix        = "\x00"
 	localPosition      = "\x00position"
 	localConfiguration = "\x00configuration"
-	localRestored      = "\x00restored" // index of the state that was restored last, 8 bytes big-endian
+	// Raft index of the most recently restored state, as 8 big-endian bytes
+	localRestored = "\x00restored"
 )
 
 // Open opens the store in opts.Dir, or creates one there. Call Recover before passing the store to
 // Raft.
 //
-// It returns a *LevelError if the state needs a newer build, an *UnknownFormatError for state in
-// another format, an error if the CURRENT file is damaged or is missing although a database exists,
-// and the errors of Pebble and the file system.
+// Open returns a *LevelError if the state needs a newer build, and an *UnknownFormatError if the
+// state has an unknown format. It returns an error if the CURRENT file is damaged, or is missing
+// although a database exists. It also returns errors from Pebble and the file system.
 func Open(opts Options) (*Store, error) {
 	s := &Store{log: opts.Logger, halt: opts.Halt}
 	if opts.FS == nil {
@@ -179,8 +182,8 @@ func Open(opts Options) (*Store, error) {
 	return s, nil
 }
 
-// Close waits for running reads, flushes the state and closes it. Later reads find nothing. It
-// returns Pebble's errors, and nil on later calls.
+// Close waits for running reads, flushes the database and closes it. Reads after Close behave as if
+// the store were empty. The first call returns any error from Pebble, and later calls return nil.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closed {
@@ -190,14 +193,15 @@ func (s *Store) Close() error {
 	s.closed = true
 	s.wake()
 	s.mu.Unlock()
-	s.db.Drain() // mu is released, because readers may need it to finish
+	s.db.Drain() // called without holding mu, because readers may need mu to finish
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	flushed := db.Pebble(s.db).Flush()
 	return errors.Join(flushed, db.Pebble(s.db).Close())
 }
 
-// switchDatabase makes d the committed state. The caller must hold mu, except during Open.
+// switchDatabase makes d the store's current database, and loads its state. The caller must hold
+// mu, except during Open.
 func (s *Store) switchDatabase(d *db.DB) error {
 	if err := checkLevel(s, db.Pebble(d)); err != nil {
 		return err
@@ -233,8 +237,8 @@ func (s *Store) switchDatabase(d *db.DB) error {
 	return nil
 }
 
-// fatal halts the node. Continuing could let its state diverge from the other nodes, or acknowledge
-// a change that is not stored.
+// fatal halts the node. If the node continued, its state could diverge from that of the other
+// nodes, or it could acknowledge a change that is not stored.
 func (s *Store) fatal(err error) {
 	s.halt(err)
 	panic(err)
@@ -266,8 +270,8 @@ func (s *Store) lookup(name string) object {
 	return o
 }
 
-// cacheObject caches an object with its encoded size in bytes. A nil o records that the object is
-// absent. It does nothing for uncached kinds.
+// cacheObject caches an object, given its encoded size in bytes. A nil o records that the object is
+// absent. It does nothing for object types that are marked as uncached.
 func (s *Store) cacheObject(name string, o object, size int) {
 	if !kindOf(name).uncached {
 		s.cache.Put(name, o, size)
@@ -283,7 +287,8 @@ func (s *Store) cacheWritten(name string, o object, size int) {
 	}
 }
 
-// finder looks up objects, in the committed state (Store) or with the changes of an entry (tx).
+// finder looks up objects by database key. A Store looks in the committed state. A tx also sees the
+// uncommitted changes of the current Raft entry.
 type finder interface{ lookup(name string) object }
 
 // find returns the named object as a *T, or nil if it is absent.
@@ -294,7 +299,8 @@ func find[T any](f finder, name string) *T {
 	return nil
 }
 
-// read returns a copy of an object of the committed state.
+// read returns a shallow copy of the named object from the committed state, and whether the object
+// exists.
 func read[T any](s *Store, name string) (T, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -331,7 +337,7 @@ func loadUint64(r pebble.Reader, key string) (uint64, error) {
 	return binary.BigEndian.Uint64(data), nil
 }
 
-// positionFormat is the first byte of the stored position.
+// positionFormat is the format version of an encoded Position, stored as its first byte.
 const positionFormat = 2
 
 func (p Position) encode() []byte {

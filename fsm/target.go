@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// TargetOption is one setting, such as the host, of the server that a rotation or lease manages. It
-// never contains a secret.
+// TargetOption is one setting, such as the host name, of an external server on which Hizo rotates
+// secrets or creates leased users. It never contains a secret.
 type TargetOption struct{ Name, Value string }
 
-// TargetOptions are the settings of one server, sorted by name.
+// TargetOptions are the settings of one external server, sorted by name.
 type TargetOptions []TargetOption
 
 // NewTargetOptions converts a map of settings to its stored form.

@@ -9,37 +9,42 @@ import (
 
 // Token is an access token, issued at login and sent with each request. Only its hash is stored.
 type Token struct {
-	Hash       []byte
-	Principal  string
-	Method     string // "password", "secret-id", "certificate", "enrollment", "oidc", "spiffe"
+	Hash      []byte
+	Principal string
+	// login method, such as "password", "secret-id", "certificate", "enrollment", "oidc" or
+	// "spiffe"
+	Method     string
 	Issued     int64
 	Expires    int64
 	MaxExpires int64
 	MAC        []byte
 
-	// Issuer and the following fields are set for a workload identity login. The token becomes
-	// invalid when its issuer or claim binding is deleted or recreated. Single sign-on also uses
-	// the two epochs (sso.go).
+	// Issuer and the following fields are set when a workload logs in through an external identity
+	// provider. The token becomes invalid when its issuer or claim binding is deleted or recreated.
+	// Single sign-on logins also use IssuerEpoch and BindingEpoch (see sso.go).
 	Issuer       string
 	IssuerEpoch  uint64
 	Binding      string
 	BindingEpoch uint64
-	Claims       []Claim // verified claims that the binding copies to the token, sorted
-	Changed      uint64
+	// verified claims that the claim binding copied from the identity provider's token, sorted
+	Claims  []Claim
+	Changed uint64
 }
 
-// storedToken is a token with its principal's revocation count at the time of the login.
+// storedToken is the stored form of a Token. Its Revocations field holds the principal's revocation
+// count at the time of the login (see revocationCount).
 type storedToken struct {
 	Token       Token
 	Revocations uint64
-	LeasesUntil int64 // cluster time until which the token can manage its leases
+	LeasesUntil int64 // cluster time until which the token, even if expired, can renew and revoke its leases
 }
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
 
-// revocationCount counts the bulk revocations of a principal's tokens and credentials. Each token
-// or credential is valid only while the count equals its value at issue, so revoking all of them
-// takes one write.
+// revocationCount counts how often all tokens, or all credentials, of a principal have been
+// revoked. Each token or credential stores the count at the time it was issued, and is valid only
+// while the count is unchanged. Incrementing the count therefore revokes all of them with one
+// write.
 type revocationCount struct {
 	Tokens      uint64
 	Credentials uint64 // revocation count for client certificates and secret IDs
@@ -62,14 +67,16 @@ type Login struct {
 	// If the issuer's assertions are single-use, the hash is stored until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
-	AssertionIssued  int64 // earliest cluster time at which the assertion could have been used
-	// ReplaceToken replaces the token of a secret ID that was already used. The secret ID and that
-	// token must still be valid, and ClientKey must be the same as before.
+	// earliest time at which the token or certificate behind Assertion could have been used
+	AssertionIssued int64
+	// ReplaceToken allows another login with a secret ID that was already used. The new token
+	// replaces the token from the earlier login. The secret ID and the earlier token must still be
+	// valid, and ClientKey must be the same as before.
 	ReplaceToken bool
 }
 
-// TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also
-// revokes the principal's client certificates and unused secret ids.
+// TokenRevoke revokes the token with the given Hash, or all tokens of the given Principal. If
+// Credentials is set, it also revokes the principal's client certificates and unused secret IDs.
 type TokenRevoke struct {
 	Hash        []byte
 	Principal   string
@@ -83,7 +90,8 @@ type TokenRenew struct {
 	MAC     []byte
 }
 
-// ObjToken returns the key "token/HEX" of a token. Its index is 0 once it is revoked.
+// ObjToken returns the database key of a token, "token/HEX". Once the token is revoked, Store.Index
+// returns 0 for this key.
 func ObjToken(hash []byte) string { return "token/" + hex.EncodeToString(hash) }
 
 func objRevocations(principal string) string { return "generation/" + principal }
@@ -98,7 +106,8 @@ func (t Token) MACBody() []byte {
 		text(t.Issuer).number(t.IssuerEpoch).text(t.Binding).number(t.BindingEpoch).claims(t.Claims)
 }
 
-// Token returns a token that was not revoked. It may have expired: compare Expires with Time.
+// Token returns the token with the given hash, unless it was revoked. The token may have expired,
+// so compare its Expires field with Store.Time.
 func (s *Store) Token(hash []byte) (Token, bool) {
 	t, ok := readAlive[storedToken](s, ObjToken(hash))
 	return t.Token, ok
@@ -153,8 +162,8 @@ func readAlive[T any](s *Store, name string) (T, bool) {
 	return *o, true
 }
 
-// putToken stores a token for an enabled principal. It rechecks the token's expiry rather than
-// trusting the proposer.
+// putToken stores a token for an enabled principal. It checks the token's expiry again, rather than
+// trusting the node that proposed the command.
 func (t *tx) putToken(token Token) Code {
 	if !isHash(token.Hash) || !isIdentity(token.Principal) || token.MaxExpires < token.Expires {
 		return CodeInvalid
@@ -253,7 +262,7 @@ func (b *Login) apply(t *tx) outcome {
 	case b.Token.Binding != "":
 		t.recordUse(ObjClaimBinding(b.Token.Binding))
 	default:
-		t.recordUse(b.Token.Principal) // password login
+		t.recordUse(b.Token.Principal) // no other credential was used, so this is a password login
 	}
 	if b.Token.Binding != "" || b.Token.Issuer != "" {
 		first := t.checkFederated(b)
@@ -268,8 +277,9 @@ func (b *Login) apply(t *tx) outcome {
 	return out
 }
 
-// replaceToken replaces the token of a used secret ID. A secret ID thus has one valid token at a
-// time, and revoking that token prevents further logins with it.
+// replaceToken handles a repeated login with the same secret ID, by replacing the earlier token. A
+// secret ID thus has one valid token at a time, and revoking that token prevents further logins
+// with the secret ID.
 func (b *Login) replaceToken(t *tx) outcome {
 	name := ObjSecretID(b.SecretID)
 	have := find[SecretID](t, name)
@@ -353,8 +363,8 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// revokeTokensExcept revokes all tokens of a principal except one. That token's index is unchanged,
-// so its in-flight requests are not affected.
+// revokeTokensExcept revokes all tokens of a principal except one. It does not update the kept
+// token's Changed index, so that in-flight requests made with that token still succeed.
 func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)
@@ -366,23 +376,24 @@ func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	}
 }
 
-// A job can outlive its token. A token that has obtained or renewed a lease is therefore retained
-// until the lease's maximum expiry. An expired token can only renew and revoke leases, and log out.
-// A revoked token can do nothing.
+// A job can run for longer than its token is valid. A token that has obtained or renewed a lease is
+// therefore retained until the lease's maximum expiry. After it expires, the token can only renew
+// and revoke leases, and log out. A revoked token can do nothing.
 
 // deleteAt returns the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
 	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenRetention)
 }
 
-// LeasesUntil returns the cluster time until which a token can manage its leases. It returns 0 if
-// the token had no leases, or was revoked.
+// LeasesUntil returns the cluster time until which a token can renew and revoke its leases, even
+// after the token has expired. It returns 0 if the token had no leases, or was revoked.
 func (s *Store) LeasesUntil(hash []byte) int64 {
 	t, _ := readAlive[storedToken](s, ObjToken(hash))
 	return t.LeasesUntil
 }
 
-// retainTokenForLease retains the command's token until the lease's maximum expiry.
+// retainTokenForLease keeps the token that authorized the current command stored until the lease's
+// maximum expiry.
 func (t *tx) retainTokenForLease(l *Lease) {
 	for _, read := range t.cmd.Reads {
 		if strings.HasPrefix(read.Object, ObjToken(nil)) {
@@ -391,8 +402,8 @@ func (t *tx) retainTokenForLease(l *Lease) {
 	}
 }
 
-// retainToken extends LeasesUntil. The token's index is unchanged, so its in-flight requests are
-// not affected.
+// retainToken extends a token's LeasesUntil time. It does not update the token's Changed index, so
+// that in-flight requests made with that token still succeed.
 func (t *tx) retainToken(name string, until int64) {
 	have := find[storedToken](t, name)
 	if have == nil || have.LeasesUntil >= until {
@@ -413,7 +424,7 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	held := func(id [16]byte) bool {
 		l := find[Lease](t, ObjLease(id))
 		if l == nil {
-			return true // let the command fail with CodeNotFound
+			return true // allow the command, so that it fails later with CodeNotFound
 		}
 		return l.Principal == o.Token.Principal && l.Issued < o.Token.Expires && l.MaxExpires <= o.LeasesUntil
 	}
@@ -421,14 +432,16 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	case *LeaseRenew:
 		return held(b.ID)
 	case *LeaseRevoke:
-		// Logins through an issuer are excluded, because they share their scope with later logins.
+		// An expired token may revoke all leases of its own login. The exception is a token
+		// obtained through an external identity provider. Such a token shares its LoginScope with
+		// later logins, whose leases would be revoked too.
 		if b.Of == LeasesOfLogin {
 			return o.Token.Issuer == "" && b.Name == LoginScope(o.Token)
 		}
 		return b.Of == "" && held(b.ID)
 	case *TokenRevoke:
 		return bytes.Equal(b.Hash, o.Token.Hash)
-	case nil: // audit-only command, allowed only to record a denial or failure
+	case nil: // a command without a body only writes audit records; allow it for denials and failures
 		return !slices.ContainsFunc(t.cmd.Audits, func(a Audit) bool { return a.Decision == Allowed })
 	}
 	return false

@@ -54,11 +54,11 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/train"},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/train", "other"))},
 	} {
-		// Precede the command with a record that has the same read set and is allowed with the
-		// expired token.
-		refusal := w.withToken(nil)
-		refusal.Audits[0].Decision, refusal.Request, refusal.Fingerprint = fsm.Denied, [16]byte{}, nil
-		if got := w.apply(refusal, w.withToken(body)); got[0].Code != fsm.CodeOK || got[1].Code != fsm.CodeExpired {
+		// In the same entry, put a record before the command that has the same read set and is
+		// allowed with the expired token. The command must not benefit from that record's check.
+		rejection := w.withToken(nil)
+		rejection.Audits[0].Decision, rejection.Request, rejection.Fingerprint = fsm.Denied, [16]byte{}, nil
+		if got := w.apply(rejection, w.withToken(body)); got[0].Code != fsm.CodeOK || got[1].Code != fsm.CodeExpired {
 			t.Errorf("%T: %+v", body, got)
 		}
 	}

@@ -13,30 +13,31 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// tx applies one entry. It reads through three layers: the changes staged by the current record,
-// the changes of earlier accepted records in this entry, and the committed state.
+// tx is the transaction that applies one Raft entry. An entry contains several commands, also
+// called records. Reads go through three layers: the staged changes of the current command, the
+// changes of earlier successful commands in the entry, and the committed state.
 type tx struct {
 	s           *Store
 	index, term uint64
-	proposed    int64 // time of the entry, as the leader proposed it
+	proposed    int64 // timestamp that the leader put in the entry
 	time        int64 // cluster time
 	timeTooFar  bool  // the proposed time is too far ahead of cluster time
-	notable     bool  // the entry must wake the callers of Store.Notable
+	notable     bool  // the entry must wake the background tasks that wait on Store.Notable
 
-	record                // the record being applied
-	first        bool     // the record is the first in its entry
-	firstAttempt *request // set if the record is a retry of a NoReplay command
-	checked      []Read   // the previous record's read set, known to be still valid
+	record                // the command being applied
+	first        bool     // the command is the first in its Raft entry
+	firstAttempt *request // result of the first attempt, if this is a retry of a Kind.NoReplay command
+	checked      []Read   // the previous command's Command.Reads, already verified to be up to date
 
-	overlay map[string]object // changes of earlier records; nil: deleted
-	order   []string          // keys of overlay, to avoid nondeterministic map iteration
-	staged  []staged          // changes of the current record
+	overlay map[string]object // changes of earlier commands in the entry; a nil object is a deletion
+	order   []string          // keys of the overlay map, for deterministic iteration
+	staged  []staged          // changes of the current command
 
-	events, stagedEvents []Event // events of earlier records, and of the current record
+	events, stagedEvents []Event // events of earlier commands, and of the current command
 
 	batch any // a *pebble.Batch; see batchOf
 	audit auditlog.Tx
-	due   sweeps        // earliest expiry times that this entry has added
+	due   sweeps        // earliest expiry times among the objects that this entry has added
 	freed []db.KeyRange // key ranges to compact after this entry
 }
 
@@ -45,8 +46,8 @@ type staged struct {
 	object object
 }
 
-// batchOf returns the entry's Pebble batch. It is a function, and tx.batch has type any, to keep
-// Pebble's types out of this package's API; see db.Pebble.
+// batchOf returns the entry's Pebble batch. It is not a method, and tx.batch has type any, because
+// exposing Pebble's types would slow down the builds of importing packages (see db.Pebble).
 func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
 
 func newTx(s *Store, index, term uint64) *tx {
@@ -69,12 +70,12 @@ func (t *tx) lookup(name string) object {
 	return t.s.lookup(name)
 }
 
-// put stages an object, which must not be changed afterwards.
+// put stages a write of an object. The caller must not modify the object afterward.
 func (t *tx) put(name string, o object) { t.staged = append(t.staged, staged{name, o}) }
 
 func (t *tx) del(name string) { t.staged = append(t.staged, staged{name: name}) }
 
-// accept makes the current record's changes visible to later records.
+// accept makes the current command's changes visible to later commands in the same Raft entry.
 func (t *tx) accept() {
 	for _, w := range t.staged {
 		if t.overlay == nil {
@@ -89,7 +90,7 @@ func (t *tx) accept() {
 	t.discard()
 }
 
-// discard drops the changes of the current record.
+// discard drops the staged changes of the current command.
 func (t *tx) discard() {
 	clear(t.staged)
 	t.staged = t.staged[:0]
@@ -109,10 +110,10 @@ func (t *tx) must(err error) {
 	}
 }
 
-// commit writes the whole entry in one batch, and publishes it to readers.
+// commit writes all changes of the Raft entry in one batch, and makes them visible to readers.
 func (t *tx) commit() {
 	s := t.s
-	// Pebble inserts keys fastest in sorted order.
+	// Write the keys in sorted order, which Pebble inserts fastest.
 	t.must(t.audit.WriteHashes())
 	slices.Sort(t.order)
 	sizes := make([]int, len(t.order)) // sizes of the encoded objects, for the cache
@@ -127,7 +128,7 @@ func (t *tx) commit() {
 		t.must(batchOf(t).Set([]byte(name), data, nil))
 	}
 	if t.cluster() == nil {
-		t.time = 0 // before Genesis there is no cluster time
+		t.time = 0 // cluster time starts only with the Genesis command
 	}
 	if t.time != s.time {
 		t.notable = t.notable || t.time/1000 != s.time/1000
@@ -168,10 +169,14 @@ func (t *tx) commit() {
 	}
 }
 
-// changesMembers reports whether the entry changed the data by which nodes authenticate each other.
-// Such changes are flushed before waiters are notified. A starting node needs its peers' keys to
-// reach them, and only they can tell it how much of the log is committed. If all nodes lost power
-// with those keys only in memory, they could never elect a leader.
+// changesMembers reports whether the Raft entry changed the member list or the Cluster object,
+// which nodes use to authenticate each other. Such changes are flushed to disk before waiters are
+// notified.
+//
+// Unlike other changes, these cannot be left to Raft log replay. A restarted node replays entries
+// only after its peers confirm that the entries are committed, and it needs the peers' public keys
+// to contact them. If all nodes lost power with those keys only in memory, they could never elect a
+// leader.
 func (t *tx) changesMembers() bool {
 	return slices.ContainsFunc(t.order, func(name string) bool {
 		return name == ObjCluster || strings.HasPrefix(name, ObjMember(""))

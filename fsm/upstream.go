@@ -12,15 +12,15 @@ const (
 	MaxUpstreamOptions = 64
 )
 
-// Upstream defines a server to which a credential broker is allowed to send a credential. As a
-// command, it creates or replaces the upstream.
+// Upstream defines an external server to which Hizo's credential broker (a proxy) is allowed to
+// send a credential. When applied as a command, it creates or replaces the upstream.
 type Upstream struct {
 	Vault, Name string
 	Kind        string // protocol of the upstream server
 	Options     TargetOptions
-	Secret      string // path of a secret in the same vault, or empty
-	LeaseRole   string // name of a lease role in the same vault, or empty
-	RecordEach  bool   // audit every connection
+	Secret      string // path of the secret that holds the credential, in the same vault; may be empty
+	LeaseRole   string // lease role that issues the credential, in the same vault; may be empty
+	RecordEach  bool   // write an audit record for every connection
 	By          string
 	MAC         []byte
 	Changed     uint64 // set by Apply
@@ -29,7 +29,7 @@ type Upstream struct {
 // UpstreamDelete removes an upstream.
 type UpstreamDelete struct{ Vault, Name string }
 
-// ObjUpstream returns the key "upstream/VAULT/NAME" of an upstream.
+// ObjUpstream returns the database key of an upstream, "upstream/VAULT/NAME".
 func ObjUpstream(vault, name string) string { return "upstream/" + vault + "/" + name }
 
 func (u *Upstream) changed() uint64 { return u.Changed }
@@ -42,12 +42,12 @@ func (u Upstream) MACBody() []byte {
 	return tuple(nil).text(u.Vault).text(u.Name).text(u.Kind).options(u.Options).text(u.Secret).text(u.LeaseRole).flag(u.RecordEach).text(u.By)
 }
 
-// Upstream returns an upstream.
+// Upstream returns the named upstream, and whether it exists.
 func (s *Store) Upstream(vault, name string) (Upstream, bool) {
 	return read[Upstream](s, ObjUpstream(vault, name))
 }
 
-// UpstreamsAfter yields the upstreams of a vault by name.
+// UpstreamsAfter is like UsersAfter, for the upstreams of one vault.
 func (s *Store) UpstreamsAfter(vault, after string) iter.Seq2[string, Upstream] {
 	return listAfter[Upstream](s, ObjUpstream(vault, ""), after)
 }

@@ -19,24 +19,26 @@ type VaultCreate struct {
 	Key   WrappedKey
 }
 
-// ObjVault returns the key "vault/NAME" of a vault.
+// ObjVault returns the database key of a vault, "vault/NAME".
 func ObjVault(name string) string { return "vault/" + name }
 
-// vaultPurpose returns the keyring purpose of a vault's key. vaultOf is its inverse.
+// vaultPurpose returns the name (purpose) of a vault's encryption key in the keyring. The vaultOf
+// function is its inverse.
 func vaultPurpose(vault string) string              { return "vault/" + vault }
 func vaultOf(purpose string) (name string, ok bool) { return strings.CutPrefix(purpose, "vault/") }
 
 // MACDomain implements MACed.
 func (Vault) MACDomain() string { return "hizo/mac/vault/1" }
 
-// MACBody implements MACed. It covers the name. It leaves out the generation, which Apply changes;
-// keys are authenticated by their own wrapping.
+// MACBody implements MACed. It covers only the name. Generation is omitted because Apply changes
+// that field and cannot compute a new MAC. The vault's keys need no MAC, because they are stored
+// with authenticated encryption.
 func (v Vault) MACBody() []byte { return tuple(nil).text(v.Name) }
 
-// Vault returns a vault.
+// Vault returns the named vault, and whether it exists.
 func (s *Store) Vault(name string) (Vault, bool) { return read[Vault](s, ObjVault(name)) }
 
-// Vaults lists all vaults by name.
+// Vaults returns all vaults, sorted by name.
 func (s *Store) Vaults() []Vault { return list[Vault](s, ObjVault("")) }
 
 func (b *VaultCreate) apply(t *tx) outcome {

@@ -13,37 +13,41 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// A follower forwards its clients' connections to the leader (Splicer). All of them share one
-// stream to the peer port of the leader, because each stream costs two signatures by HSMs, and
-// unauthenticated clients could otherwise overload the HSMs by connecting.
+// A follower forwards its clients' connections to the leader (see Splicer). All forwarded
+// connections share one TLS stream to the leader's peer port. Opening a stream costs two HSM
+// signatures. If each connection had its own stream, unauthenticated clients could overload the
+// HSMs just by connecting.
 //
-// gRPC multiplexes the connections on this stream, with one call per connection. The first message
-// is the client's address. The others carry the bytes that client and server send.
+// gRPC multiplexes the connections on this stream, with one streaming call per connection. The
+// first message of a call holds the client's address. Later messages carry the connection's bytes,
+// in both directions.
 
 const (
-	passMethod    = "/hizo.Clients/Pass"
-	browserMethod = "/hizo.Clients/PassBrowser" // so what came to a web port reaches only a web port
+	passMethod = "/hizo.Clients/Pass"
+	// Web UI connections use their own method, so that they reach only the leader's web port.
+	browserMethod = "/hizo.Clients/PassBrowser"
 )
 
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
-// maxForwarded is the maximum number of connections that one follower may forward at once. It
-// exceeds the API's connection limit, so that the leader's limits decide which clients are served.
+// maxForwarded is the maximum number of connections that one follower may forward to the leader at
+// once. It is deliberately higher than the API's connection limit, so that the leader, not the
+// follower, decides which clients to reject.
 const maxForwarded = 8192
 
-// Flow control windows, in bytes: for one forwarded connection, and for the whole stream.
+// gRPC flow control windows in bytes, for one forwarded connection and for all of them together.
 const (
 	forwardedWindow = 256 << 10
 	sharedWindow    = 8 << 20
 )
 
-// Clients returns the listener for client connections that other members forward. Their RemoteAddr
-// is the client's address. Closing the listener does not close connections that it has already
-// accepted.
+// Clients returns the listener for client connections that other members forward to this node. A
+// connection's RemoteAddr is the original client's address. Closing the listener does not close
+// connections that it has already accepted.
 func (m *Mux) Clients() net.Listener { return m.clients }
 
-// Browsers is like Clients, for connections that other members forward from their web ports. A node
-// without a web port closes this listener.
+// Browsers is like Clients, but for web UI connections. A node that does not serve the web UI
+// closes this listener.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
 func (m *Mux) newForwardServer() *grpc.Server {
@@ -77,7 +81,7 @@ func (l *acceptQueue) acceptForwarded(_ any, call grpc.ServerStream) error {
 	return nil
 }
 
-// forwardedConn is a client's connection that another member has accepted.
+// forwardedConn is a client connection that another member accepted and forwarded to this node.
 type forwardedConn struct {
 	net.Conn
 	client net.Addr
@@ -116,11 +120,12 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 	return a, nil
 }
 
-// clientWriteTimeout is the timeout for writing a server's response to a forwarded client.
+// clientWriteTimeout is the timeout for writing the leader's response to a client whose connection
+// this node forwards.
 const clientWriteTimeout = 30 * time.Second
 
-// timeoutConn is a client's connection with a write timeout. A client that does not read loses its
-// connection and its slot.
+// timeoutConn is a client connection with a write timeout. A client that stops reading is
+// disconnected, which frees its connection slot.
 type timeoutConn struct{ net.Conn }
 
 func (r timeoutConn) Write(b []byte) (int, error) {
@@ -131,8 +136,8 @@ func (r timeoutConn) Write(b []byte) (int, error) {
 }
 
 // relay copies bytes between a client and a server until the server closes the connection. If the
-// client closes first, relay calls the ended function to notify the server. The caller then closes
-// both connections.
+// client closes first, relay calls the `ended` function to notify the server. The caller must close
+// both connections after relay returns.
 func relay(client, server io.ReadWriter, ended func() error) {
 	go func() {
 		_, _ = io.Copy(server, client)

@@ -18,8 +18,9 @@ type AuthInfo struct {
 // AuthType implements credentials.AuthInfo.
 func (AuthInfo) AuthType() string { return "hizo-pinned-key" }
 
-// PeerOf returns the calling node of a gRPC handler's context. ok is false unless the call arrived
-// on a stream of this package. On a join stream, only the peer's key is set.
+// PeerOf returns the node that made a gRPC call, given the handler's context. The `ok` result is
+// false if the call did not arrive through a Mux. For a call on a join stream (see Joiners), only
+// Peer.Key is set.
 func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	from, ok := peer.FromContext(ctx)
 	if !ok {

@@ -88,7 +88,7 @@ func TestRPCOverStreams(t *testing.T) {
 	}
 }
 
-func TestCredentialsRefuseOtherConnections(t *testing.T) {
+func TestCredentialsRejectOtherConnections(t *testing.T) {
 	c, s := net.Pipe()
 	defer c.Close()
 	defer s.Close()

@@ -17,23 +17,27 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// In TLS 1.3 the server signs before it knows the client. A node therefore signs incoming
-// handshakes with a delegated key in memory, so that unauthenticated callers cause no load on its
-// HSM. The caller signs with its identity key.
+// In TLS 1.3, the server signs the handshake before it knows who the client is. A node's long-term
+// identity key is in an HSM, which unauthenticated callers could overload with handshakes. A node
+// therefore signs incoming handshakes with a short-lived in-memory key, called the delegated key.
+// The calling node signs with its identity key. The nodes send, in order:
 //
 //	called node  certificates of the delegated key (signed by the identity key) and the identity key
 //	caller       certificate of its identity key
-//	called node  to others:   admitted(1)
-//	             to a member: confirmed(1) length(2) confirmation
+//	called node  to a non-member: admitted (1 byte)
+//	             to a member:     confirmed (1 byte), length (2 bytes), confirmation
 //
-// A confirmation is a second X.509 certificate for the delegated key, valid only for this stream.
-// Authentication between members thus depends neither on a key in memory nor on clocks. Only a
-// joining node relies on the delegated certificate and its dates.
+// A confirmation is a second X.509 certificate for the delegated key, signed by the identity key
+// and valid only for this stream. The called node issues it once it knows that the caller is a
+// member. Authentication between members therefore always rests on a fresh signature by the
+// identity key, and does not depend on clocks. Only a joining node relies on the first certificate
+// and its validity dates.
 
 const (
 	delegatedName = "hizo delegated key" // subject of the certificate
 
-	// validity of a delegated key before and after its creation time, to tolerate clock skew
+	// delegationValidity is how long a delegated key's certificate is valid, both before and after
+	// its creation time. The period before allows for clock skew.
 	delegationValidity = 4 * time.Hour
 	delegateEvery      = time.Hour
 )
@@ -67,8 +71,9 @@ func isCertified(cert, identity *x509.Certificate, name string) bool {
 		identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// rotateDelegatedKey generates a new delegated key, unless the current one's creation time is
-// within delegateEvery of the clock.
+// rotateDelegatedKey generates a new delegated key, unless the current key is younger than
+// delegateEvery. It uses the absolute value of the key's age, so that it also rotates the key after
+// the clock was set back.
 func (m *Mux) rotateDelegatedKey() error {
 	if have := m.delegated.Load(); have != nil &&
 		m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {
@@ -86,7 +91,8 @@ func (m *Mux) rotateDelegatedKey() error {
 	return nil
 }
 
-// delegateLoop rotates the delegated key. It checks every second, because the clock may jump.
+// delegateLoop periodically replaces the in-memory key that signs TLS handshakes. It checks the
+// key's age every second, because the clock may jump.
 func (m *Mux) delegateLoop() {
 	for pause := time.Second; ; {
 		select {
@@ -102,8 +108,9 @@ func (m *Mux) delegateLoop() {
 	}
 }
 
-// serverKey returns the fingerprint of the called node's identity key, which has signed either the
-// handshake or the delegated key.
+// serverKey returns the fingerprint of the identity key of the node that was dialed. That key must
+// have signed either the TLS handshake itself, or the short-lived delegated key that signed the
+// handshake.
 func serverKey(state tls.ConnectionState) ([32]byte, error) {
 	if chain := state.PeerCertificates; len(chain) > 1 {
 		if !isCertified(chain[0], chain[1], delegatedName) {
@@ -114,14 +121,15 @@ func serverKey(state tls.ConnectionState) ([32]byte, error) {
 	return peerKey(state)
 }
 
-// streamName returns a channel binding: a name that both ends derive, and that is unique to the
-// stream (RFC 8446, section 7.5).
+// streamName returns a TLS channel binding: a value that both ends derive independently, and that
+// is unique to the stream (RFC 8446, section 7.5).
 func streamName(state tls.ConnectionState) (string, error) {
 	b, err := state.ExportKeyingMaterial("EXPORTER-hizo-confirmation-v1", nil, 32)
 	return fmt.Sprintf("%x", b), err
 }
 
-// buildAdmission returns the first message that this node sends after an incoming handshake.
+// buildAdmission returns the message with which this node tells a caller that its stream was
+// accepted. It is the first message after the TLS handshake.
 func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 	peer, member := s.peer, true
 	if s.proto == protoJoin {
@@ -147,13 +155,14 @@ func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) 
 	return append(binary.BigEndian.AppendUint16([]byte{confirmed}, uint16(len(cert.Raw))), cert.Raw...), nil
 }
 
-// readAdmission reads and verifies the admission message, which the called node sends first after
-// the handshake.
+// readAdmission reads and verifies the message with which the dialed node accepts the stream. It is
+// the first message after the TLS handshake.
 func (m *Mux) readAdmission(s *Stream) error {
 	var kind [1]byte
 	if _, err := io.ReadFull(s, kind[:]); err != nil {
-		// The other node closed the stream. It logs the reason, but does not send it.
-		return errors.Join(ErrRefused, err)
+		// The other node rejected the stream by closing it. The reason appears only in that node's
+		// log.
+		return errors.Join(ErrRejected, err)
 	}
 	chain := s.ConnectionState().PeerCertificates
 	switch delegated := len(chain) > 1; {

@@ -9,22 +9,23 @@ import (
 )
 
 // DialPeer opens a stream for RPCs to a member. The Directory supplies the member's current address
-// and its pinned key. It returns ErrNotMember if the Directory lacks id, and the errors of
-// DialJoin.
+// and its pinned key. DialPeer returns ErrNotMember if the Directory has no member with that ID,
+// and otherwise the same errors as DialJoin.
 func (m *Mux) DialPeer(ctx context.Context, id string) (net.Conn, error) {
 	return asConn(m.dialMember(ctx, id, protoPeer))
 }
 
-// DialJoin opens a join stream to the node at addr, which must authenticate with the key that has
-// the given fingerprint.
+// DialJoin opens a join stream, the only kind of stream that a non-member may open. The node at
+// addr must authenticate with the key that has the given fingerprint.
 //
-// The dial is limited to Config.HandshakeTimeout. It returns ErrWrongKey, ErrRefused, ErrProtocol,
-// the context's error, or a network or TLS error.
+// The dial times out after Config.HandshakeTimeout. DialJoin returns ErrWrongKey, ErrRejected,
+// ErrProtocol, the context's error, or a network or TLS error.
 func (m *Mux) DialJoin(ctx context.Context, addr string, want [32]byte) (net.Conn, error) {
 	return asConn(m.dial(ctx, Peer{Addr: addr, Key: want}, protoJoin))
 }
 
-// asConn returns a nil net.Conn for a nil *Stream.
+// asConn converts the result of a dial to a net.Conn. On error, it returns a nil interface instead
+// of an interface that holds a nil *Stream.
 func asConn(s *Stream, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
@@ -42,8 +43,8 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	if err != nil {
 		return nil, err
 	}
-	// Look the member up again, as deliver does, in case it was removed during the dial. If it is
-	// removed later, Drop closes the stream.
+	// Look the member up again, in case it was removed during the dial. Mux.deliver does the same
+	// for incoming streams. If the member is removed later, Drop closes the stream.
 	if again, ok := m.cfg.Directory.Peer(id); !ok || again.Key != peer.Key {
 		s.abort()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)
@@ -52,7 +53,8 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	return s, nil
 }
 
-// dial returns a registered stream that the other node has admitted.
+// dial opens a stream, adds it to the Mux's open streams, and waits until the other node has
+// accepted it.
 func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error) {
 	fail := func(err error) (*Stream, error) {
 		name := peer.ID
@@ -66,7 +68,7 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.HandshakeTimeout)
 	defer cancel()
-	// Close cancels this dial.
+	// Cancel the dial if the Mux is closed.
 	defer context.AfterFunc(m.ctx, cancel)()
 
 	dialer := net.Dialer{KeepAliveConfig: keepAlive}

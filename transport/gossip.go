@@ -17,26 +17,27 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// GossipConfig configures gossip. ID, Keys, Label, CIDRs and Admit are required: without a key,
-// gossip is plaintext that anybody can forge.
+// GossipConfig configures a Gossip. ID, Keys, Label, CIDRs and Admit are required. Without a key,
+// gossip messages would be unencrypted, and anyone could forge them.
 type GossipConfig struct {
 	ID       string
 	BindAddr string         // host:port for UDP and TCP; port 0 selects a free port
 	Keys     [][]byte       // gossip keys, 32 bytes each; the first key encrypts, and all keys decrypt
-	Label    string         // the cluster ID; separates clusters even if they share a key
+	Label    string         // the cluster ID; keeps clusters apart even if they use the same gossip key
 	CIDRs    []netip.Prefix // networks from which members may connect
 	Seeds    []string       // gossip addresses to try in addition to the members' addresses
 
-	PeerAddr string               // address of this node's peer port, advertised to the others
-	Admit    func(id string) bool // reports whether id is a member; must not block or call Gossip
-	Logger   *slog.Logger
+	PeerAddr string // address of this node's peer port, advertised to the other nodes
+	// reports whether id is a cluster member; must not block or call methods of Gossip
+	Admit  func(id string) bool
+	Logger *slog.Logger
 
 	tune func(*memberlist.Config) // lets tests shorten memberlist's intervals
 }
 
-// Gossip spreads the members' peer addresses with memberlist. Any holder of a gossip key can forge
-// data about any node, so the addresses are only hints, and no decision depends on them. The
-// methods must not be called concurrently.
+// Gossip uses the memberlist library to distribute the members' peer addresses. Anyone with a
+// gossip key can forge data about any node, so the addresses are only hints, and no decision
+// depends on them. The methods must not be called concurrently.
 type Gossip struct {
 	cfg  GossipConfig
 	log  *slog.Logger
@@ -44,19 +45,21 @@ type Gossip struct {
 	ring *memberlist.Keyring
 	meta []byte
 
-	// mu guards alive. memberlist's callbacks take it inside of memberlist's own locks: never call
-	// memberlist while holding it.
+	// mu guards the alive map. Never call memberlist while holding mu. Memberlist's callbacks
+	// acquire mu while memberlist holds its own locks, so that could deadlock.
 	mu sync.Mutex
-	// peer addresses of the other live nodes, by ID; "" if a node's metadata has an unknown format
+	// alive maps the IDs of the other live nodes to their peer addresses. The address is "" if the
+	// node's metadata has an unknown format.
 	alive map[string]string
 }
 
 // ErrGossipKey means that a gossip key does not have the 32 bytes of an AES-256 key.
 var ErrGossipKey = errors.New("gossip keys are 32 bytes")
 
-// NewGossip opens the gossip port; Join contacts the other members. It returns ErrGossipKey,
-// ErrMeta if cfg.PeerAddr is not up to 200 bytes of printable ASCII without spaces, and an error if
-// a required field is missing or the port can't be opened.
+// NewGossip opens the gossip port. Call Join to contact the other members. NewGossip returns
+// ErrGossipKey for an invalid key. It returns ErrMeta unless cfg.PeerAddr is at most 200 bytes of
+// printable ASCII without spaces. It also returns an error if a required field is missing or the
+// port can't be opened.
 func NewGossip(cfg GossipConfig) (*Gossip, error) {
 	if cfg.ID == "" || cfg.Label == "" || cfg.Admit == nil || len(cfg.CIDRs) == 0 || len(cfg.Keys) == 0 {
 		return nil, errors.New("gossip needs ID, Label, Keys, Admit and CIDRs (gossip.allow in the configuration)")
@@ -101,7 +104,8 @@ func (g *Gossip) memberlistConfig() (*memberlist.Config, error) {
 	mc.SecretKey = g.cfg.Keys[0]
 	mc.GossipVerifyIncoming, mc.GossipVerifyOutgoing = true, true
 	mc.DeadNodeReclaimTime = 30 * time.Second // time after which a dead node may rejoin from another address
-	mc.RequireNodeNames = false               // Join has only addresses, not node names
+	// Gossip.Join contacts nodes by address, without knowing their names
+	mc.RequireNodeNames = false
 	var err error
 	if mc.BindAddr, mc.BindPort, err = splitAddr(g.cfg.BindAddr); err != nil {
 		return nil, fmt.Errorf("gossip address: %w", err)
@@ -144,9 +148,9 @@ func (g *Gossip) PeerAddrs() map[string]string {
 	return all
 }
 
-// Join contacts the members at these peer addresses that gossip does not know yet. A member's
-// gossip port is one above its peer port. It returns an error if an address is malformed or no
-// contacted node responds.
+// Join contacts the members at the given peer addresses, skipping those that gossip already knows.
+// A member's gossip port is its peer port plus one. Join returns an error if an address is
+// malformed or no contacted node responds.
 func (g *Gossip) Join(peerAddrs []string) error {
 	known := slices.Collect(maps.Values(g.PeerAddrs()))
 	var missing []string
@@ -170,8 +174,8 @@ func (g *Gossip) Join(peerAddrs []string) error {
 }
 
 // SetKeys replaces the gossip keys. The first key encrypts from now on, and all keys decrypt. The
-// list must not be empty. SetKeys returns ErrGossipKey if a key is not 32 bytes long; the keys
-// before the invalid one are then already accepted for decryption.
+// list must not be empty. SetKeys returns ErrGossipKey if a key is not 32 bytes long. In that case,
+// any keys earlier in the list have already been added for decryption.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	for _, key := range keys {
 		if len(key) != 32 {
@@ -194,6 +198,6 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	return nil
 }
 
-// Close stops gossip without notifying the other nodes, whose failure detectors notice it. It
-// returns the error of memberlist's shutdown.
+// Close stops gossip without notifying the other nodes. Their failure detectors eventually mark
+// this node as dead. Close returns any error from memberlist's shutdown.
 func (g *Gossip) Close() error { return g.list.Shutdown() }

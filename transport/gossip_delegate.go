@@ -6,14 +6,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate implements memberlist's callbacks. memberlist holds its node lock during most of them,
-// so they must not call memberlist.
+// delegate implements the callbacks of the memberlist library. The library holds a lock during most
+// callbacks, so they must not call back into the library.
 type delegate struct{ g *Gossip }
 
 var errNotAdmitted = errors.New("no member by that name")
 
-// NotifyAlive keeps non-members out of the list. This node itself is always admitted, because
-// memberlist needs it, and the node may not have applied its own membership yet.
+// NotifyAlive keeps nodes that are not cluster members out of memberlist's node list. The local
+// node is always accepted, as memberlist requires, even before it has applied the Raft entry that
+// made it a member.
 func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == d.g.cfg.ID || d.g.cfg.Admit(n.Name) {
 		return nil
@@ -21,8 +22,8 @@ func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	return errNotAdmitted
 }
 
-// NotifyMerge rejects a list without any known member. A single unknown name is acceptable: this
-// node may not have heard of a new member yet.
+// NotifyMerge rejects another node's list of nodes if it contains no known member. Unknown names
+// alongside known ones are acceptable, because this node may not have heard of a new member yet.
 func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	for _, n := range nodes {
 		if d.NotifyAlive(n) == nil {
@@ -51,10 +52,12 @@ func (d delegate) record(n *memberlist.Node, alive bool) {
 	}
 }
 
-// NodeMeta returns the metadata that this node advertises. It is always within memberlist's limit.
+// NodeMeta returns the metadata that this node advertises. The metadata never exceeds memberlist's
+// size limit.
 func (d delegate) NodeMeta(int) []byte { return d.g.meta }
 
-// Gossip does not use memberlist's user messages and state.
+// The remaining callbacks do nothing, because Gossip does not use memberlist's user messages or
+// user state.
 func (delegate) NotifyMsg([]byte)                {}
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }

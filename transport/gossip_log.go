@@ -9,9 +9,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// gossipLog forwards memberlist's log lines, such as "[WARN] memberlist: text", to slog. They are
-// rate-limited, because anyone who can reach the gossip port can cause them. Errors are logged as
-// warnings, because the node works without gossip.
+// gossipLog forwards memberlist's log lines, such as "[WARN] memberlist: text", to slog. The lines
+// are rate-limited, because anyone who can reach the gossip port can cause them. Errors are logged
+// as warnings, because the node works without gossip.
 type gossipLog struct {
 	log        *slog.Logger
 	limit      *rate.Limiter

@@ -6,10 +6,9 @@ import (
 	"unicode/utf8"
 )
 
-// Each node tells the others its peer address, in memberlist's metadata:
+// Each node advertises its peer address in memberlist's node metadata, encoded as:
 //
-//	byte  format, 2
-//	      length (uvarint) and bytes of the peer address
+//	format version (1 byte, always 2) ‖ length of the address (uvarint) ‖ address
 const (
 	metaFormat  = 2
 	maxMetaAddr = 200 // maximum length of the peer address, in bytes
@@ -41,7 +40,8 @@ func decodeMeta(b []byte) (peerAddr string, err error) {
 	return peerAddr, nil
 }
 
-// validAddr rejects control characters, because logs show addresses.
+// validAddr reports whether an address is short enough and consists of printable ASCII characters
+// without spaces. Addresses appear in logs, so they must not contain control characters.
 func validAddr(s string) bool {
 	if len(s) > maxMetaAddr || !utf8.ValidString(s) {
 		return false

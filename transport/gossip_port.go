@@ -14,7 +14,8 @@ import (
 // has been read and decrypted.
 const (
 	gossipConnections = 32
-	gossipBytes       = 256 << 10 // maximum bytes read per connection; one member's state takes a few hundred
+	// maximum bytes read per connection; gossip needs a few hundred bytes per member
+	gossipBytes = 256 << 10
 )
 
 // gossipPort is a memberlist transport that limits unauthenticated TCP connections.
@@ -28,7 +29,8 @@ type gossipPort struct {
 func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 	cfg := &memberlist.NetTransportConfig{BindAddrs: []string{mc.BindAddr}, BindPort: mc.BindPort, Logger: mc.Logger}
 	inner, err := memberlist.NewNetTransport(cfg)
-	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ { // a free TCP port may be in use for UDP
+	// retry, because the chosen TCP port may be taken for UDP
+	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ {
 		inner, err = memberlist.NewNetTransport(cfg)
 	}
 	if err != nil {
@@ -45,7 +47,8 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 
 func (p *gossipPort) serve() {
 	slots := limit.NewPublicSlots(gossipConnections)
-	// Members connect only about twice a minute, so they need no exemption from the CPU budget.
+	// The set of known networks is empty, so the CPU budget also applies to cluster members. That
+	// does no harm, because a member connects only about twice a minute.
 	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil))
 	for {
 		select {

@@ -41,8 +41,9 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 	cfg.tune = func(mc *memberlist.Config) {
 		mc.ProbeInterval, mc.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond
 		mc.GossipInterval, mc.PushPullInterval = 20*time.Millisecond, 300*time.Millisecond
-		mc.SuspicionMult, mc.TCPTimeout = 600, 20*time.Second // a node that stalls is not declared dead
-		mc.GossipToTheDeadTime = time.Minute                  // how long a dead node's name stays reserved
+		// long timeouts, so that a node that stalls is not declared dead
+		mc.SuspicionMult, mc.TCPTimeout = 600, 20*time.Second
+		mc.GossipToTheDeadTime = time.Minute // how long a dead node's name stays reserved
 		if tune != nil {
 			tune(mc)
 		}
@@ -102,7 +103,7 @@ func TestGossipShowsAddresses(t *testing.T) {
 	eventually(t, "everybody knows the others", func() bool {
 		return len(a.PeerAddrs()) == 2 && len(b.PeerAddrs()) == 2 && len(c.PeerAddrs()) == 2
 	})
-	// Poll, because a stalled node counts as dead until it refutes that.
+	// Poll, because a node that stalled counts as dead until it announces that it is alive.
 	eventually(t, "c knows the address of a", func() bool { return c.said("a") == "10.0.0.1:1" })
 	eventually(t, "a knows b and c", func() bool { return a.knows("b") && a.knows("c") })
 
@@ -149,7 +150,8 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 			}
 		})
 	}
-	// Node b admits node x and gossips about it, but this node accepts only b.
+	// Node b admits node x and gossips about it. The node under test accepts only b, so it must
+	// ignore x.
 	b := gossip(t, GossipConfig{ID: "b"})
 	x := gossip(t, GossipConfig{ID: "x"})
 	join(t, x, b)
@@ -272,7 +274,7 @@ func TestGossipConflictIsReported(t *testing.T) {
 	}
 }
 
-func TestGossipRefusesConfigurations(t *testing.T) {
+func TestGossipRejectsConfigurations(t *testing.T) {
 	good := GossipConfig{
 		ID: "a", BindAddr: "127.0.0.1:0", Keys: [][]byte{gossipKey(1)}, Label: "c", CIDRs: loopback,
 		Admit: func(string) bool { return true },

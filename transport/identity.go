@@ -16,22 +16,24 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Peer is a node's entry in the membership. On a join stream only Key is set. Peer is an alias of
-// an unnamed type, so that other packages can implement Directory and use a Mux without importing
-// this one.
+// Peer is a node's entry in the cluster's member list. For a stream from a node that is still
+// joining (see Mux.Joiners), only Key is set.
+//
+// Peer is an alias of an unnamed struct type, so that other packages can implement Directory and
+// use a Mux without importing this package.
 type Peer = struct {
 	ID   string
 	Addr string   // host:port of the peer port
 	Key  [32]byte // fingerprint of the node's identity key
 	Raft bool     // whether the peer may open Raft streams to this node
-	// Clients allows the node to forward client connections to this node and to report the clients'
-	// addresses.
+	// Clients is true if the peer may forward client connections to this node, and is trusted to
+	// report those clients' addresses.
 	Clients bool
 }
 
-// Directory is the current membership. It alone decides which nodes may open Raft and peer streams.
-// Every handshake and every dial calls it, so both methods have to be fast and safe for concurrent
-// use.
+// Directory provides the current list of cluster members. It alone decides which nodes may open
+// Raft and RPC streams. It is called for every handshake and every dial, so both methods must be
+// fast and safe for concurrent use.
 type Directory interface {
 	// Peer returns the member with this ID, or false if there is none.
 	Peer(id string) (Peer, bool)
@@ -40,7 +42,7 @@ type Directory interface {
 }
 
 var (
-	// ErrNotMember means that no member has the other node's key or id.
+	// ErrNotMember means that the other node's key or ID does not belong to any cluster member.
 	ErrNotMember = errors.New(
 		"not a member of this cluster; join it first, or ask whether it was removed (hizo cluster members)")
 	// ErrNoRaft means that the other node is a member, but is not allowed to open Raft streams.
@@ -50,8 +52,8 @@ var (
 	ErrNoClients = errors.New("this member is not approved, or is quarantined: it is not allowed to forward client connections (hizo cluster members)")
 	// ErrWrongKey means that the other node's identity key is not the pinned one.
 	ErrWrongKey = errors.New("the node at this address has another identity key than the one pinned for it; check the address, or remove and join the node again if its HSM was replaced")
-	// ErrRefused means that the other node closed the stream instead of admitting it.
-	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
+	// ErrRejected means that the other node closed the stream instead of admitting it.
+	ErrRejected = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
 		"A node that was removed (hizo cluster members) must be wiped and join again")
 	// ErrUnsupportedKey means that an identity key uses an algorithm that package identity does not
 	// support.
@@ -62,8 +64,8 @@ var (
 
 // Fingerprint returns the SHA-256 of a public key's PKIX SubjectPublicKeyInfo (RFC 5280, section
 // 4.1.2.7). The key is re-encoded, so its fingerprint does not depend on how a certificate encodes
-// it. An unsupported key has the zero fingerprint, which every check rejects and a Directory must
-// not contain.
+// it. For an unsupported key, Fingerprint returns all zeros. Every check rejects that value, and a
+// Directory must not contain it.
 func Fingerprint(pub crypto.PublicKey) [32]byte {
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
@@ -73,8 +75,9 @@ func Fingerprint(pub crypto.PublicKey) [32]byte {
 }
 
 // peerKey returns the fingerprint of the key with which the other node signed the TLS 1.3 handshake
-// (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate: the names
-// are self-asserted, and checking dates would keep a cluster from starting after a long shutdown.
+// (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate. The names
+// in it prove nothing, because the node chose them itself. Checking its validity dates would keep a
+// cluster from starting after a long shutdown.
 func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)
@@ -126,5 +129,5 @@ func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
 	}, nil
 }
 
-// shortFingerprint returns a prefix of a fingerprint, for messages.
+// shortFingerprint returns the first 8 bytes of a fingerprint in hex, for log and error messages.
 func shortFingerprint(key [32]byte) string { return hex.EncodeToString(key[:8]) }

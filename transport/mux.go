@@ -1,11 +1,14 @@
-// Package transport connects nodes. Raft and the calls between nodes share one TLS port (Mux).
-// Gossip spreads the members' addresses (Gossip). A follower forwards client connections to the
-// leader without decrypting them (Splicer).
+// Package transport connects the nodes of a cluster. Raft and the RPCs between nodes share one TLS
+// port, called the peer port (Mux). A gossip protocol distributes the members' addresses (Gossip).
+// A follower forwards client connections to the leader without decrypting them (Splicer).
 //
-// A node trusts another node by its public key, which the membership pins. Certificate dates are
-// ignored between members. A stream is checked against the membership twice: in the handshake, and
-// again after it was registered. To disconnect a member, change the Directory first and call Drop
-// second. Then no stream of that member survives, even if one was just being opened.
+// A node authenticates another node by its public key, which is pinned in the member list
+// (Directory). Certificate dates are ignored between members.
+//
+// Each stream is checked against the Directory twice: during the handshake, and again after the Mux
+// has added the stream to its list of open streams. To disconnect a member, first remove it from
+// the Directory and then call Mux.Drop. This order ensures that even a stream that is being opened
+// concurrently is closed.
 //
 // This package writes nothing to disk, so a crash loses only connections.
 package transport
@@ -32,7 +35,7 @@ import (
 const (
 	protoRaft    = "hizo-raft/1"
 	protoPeer    = "hizo-peer/1"
-	protoClients = "hizo-clients/1" // a follower forwards its clients to the leader
+	protoClients = "hizo-clients/1" // carries client connections that a follower forwards to the leader
 	protoJoin    = "hizo-join/1"
 )
 
@@ -43,15 +46,18 @@ type Config struct {
 	Signer    crypto.Signer
 	Directory Directory
 	Logger    *slog.Logger
-	Clock     func() time.Time // clock for the validity dates of delegated keys; default time.Now
+	// used for the validity dates of short-lived TLS certificates; default time.Now
+	Clock func() time.Time
 
-	HandshakeTimeout time.Duration // maximum time from accepting a connection to admitting it; default 5 s
-	MaxHandshakes    int           // concurrent handshakes, limited separately for members and others; default 64
-	MaxJoiners       int           // concurrent streams of non-members; default 64
-	JoinerLifetime   time.Duration // maximum duration of a join stream; default 5 min
+	HandshakeTimeout time.Duration // maximum time to authenticate a new connection; default 5 s
+	// maximum concurrent handshakes, counted separately for members and non-members; default 64
+	MaxHandshakes  int
+	MaxJoiners     int           // maximum concurrent streams from non-members; default 64
+	JoinerLifetime time.Duration // maximum duration of a stream from a joining node; default 5 min
 }
 
-// Mux is the peer port. Create it with Listen.
+// Mux serves the peer port, the single TLS port for Raft and for RPCs between nodes. Create a Mux
+// with Listen.
 type Mux struct {
 	cfg    Config
 	log    *slog.Logger
@@ -60,7 +66,8 @@ type Mux struct {
 	cert   tls.Certificate // self-signed certificate for the identity key
 
 	delegated atomic.Pointer[tls.Certificate] // certificate for the in-memory key that signs incoming handshakes
-	// *rate.Limiter by member ID; limits HSM signatures for unapproved or quarantined members
+	// The untrusted map holds a *rate.Limiter for each unapproved or quarantined member, by ID. It
+	// limits how many HSM signatures such a member can trigger by connecting.
 	untrusted sync.Map
 
 	raft, peers, joiners *acceptQueue
@@ -72,11 +79,11 @@ type Mux struct {
 	pendingMembers pending              // handshakes in progress from members' addresses
 	pending        pending              // handshakes in progress from all other addresses
 	joining        *limit.Slots
-	limited        limit.Refusals
+	limited        limit.Rejections
 
-	streams  registry
-	warm     spareStreams
-	refusals *rate.Limiter // bounds the log lines that unauthenticated peers can cause
+	streams    registry
+	warm       spareStreams
+	rejections *rate.Limiter // rate-limits the log lines that unauthenticated peers can cause
 
 	ctx    context.Context // canceled by Close
 	cancel context.CancelCauseFunc
@@ -119,26 +126,27 @@ func Listen(cfg Config) (*Mux, error) {
 		return nil, fmt.Errorf("listen on the peer port: %w", err)
 	}
 	m := &Mux{
-		cfg:      cfg,
-		log:      cfg.Logger.With("component", "transport"),
-		cert:     cert,
-		members:  limit.NewKnownNetworks(nil),
-		refusals: rate.NewLimiter(1, 20),
+		cfg:        cfg,
+		log:        cfg.Logger.With("component", "transport"),
+		cert:       cert,
+		members:    limit.NewKnownNetworks(nil),
+		rejections: rate.NewLimiter(1, 20),
 	}
 	if err := m.rotateDelegatedKey(); err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
 	m.tcp = limit.NewBudget(unauthenticatedCPUBurst, m.members).Listener(tcp, m.limited.Add)
-	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
-	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
-	// half of the slots are for members, which use join streams to find each other
+	m.pending = pending{limit: cfg.MaxHandshakes, rejected: m.limited.Add}
+	m.pendingMembers = pending{limit: cfg.MaxHandshakes, rejected: m.limited.Add}
+	// Allocate twice cfg.MaxJoiners, because half of the slots are reserved for existing members.
+	// Members also open join streams, which they use to discover each other.
 	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members)
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{protoRaft, protoPeer, protoClients, protoJoin},
 		ClientAuth:             tls.RequireAnyClientCert,
-		SessionTicketsDisabled: true, // a resumed session would skip authentication by key
+		SessionTicketsDisabled: true, // a resumed TLS session would skip the check of the peer's key
 		VerifyConnection: func(state tls.ConnectionState) error {
 			_, err := m.admit(state)
 			return err
@@ -151,19 +159,19 @@ func Listen(cfg Config) (*Mux, error) {
 	m.peers = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoPeer))
 	m.joiners = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoJoin))
 	m.forwarding = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoClients))
-	// large backlog, because all clients reconnect at once after a failover
+	// Use a large backlog, because all clients reconnect at once after a failover.
 	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.browsers = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.forwardServer = m.newForwardServer()
 	m.warm.init()
-	m.wg.Go(func() { _ = m.forwardServer.Serve(m.forwarding) }) // canceled by Close
+	m.wg.Go(func() { _ = m.forwardServer.Serve(m.forwarding) }) // Serve returns when the Mux is closed
 	m.wg.Go(m.serve)
 	m.wg.Go(m.delegateLoop)
 	return m, nil
 }
 
-// unauthenticatedCPUBurst is the CPU time that a network without a known member may use in one
-// burst.
+// unauthenticatedCPUBurst is the CPU time that connections from one network may use in a burst.
+// Networks from which a member has authenticated are exempt.
 const unauthenticatedCPUBurst = time.Second
 
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
@@ -171,19 +179,19 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interv
 // Addr returns the address of the peer port.
 func (m *Mux) Addr() net.Addr { return m.tcp.Addr() }
 
-// Peers returns the listener for the streams on which members call this node.
+// Peers returns the listener for RPC streams from other members.
 func (m *Mux) Peers() net.Listener { return m.peers }
 
-// Joiners returns the listener for join streams. The caller has authenticated with its key, which
-// PeerOf returns, but need not be a member.
+// Joiners returns the listener for join streams, which non-members may open too. The remote node
+// has proven possession of its key, which PeerOf returns.
 func (m *Mux) Joiners() net.Listener { return m.joiners }
 
-// Limited returns a summary of the connections that this port or a Splicer has rejected because of
-// a limit since the previous call.
+// Limited returns a summary of the connections that were rejected because of a limit since the
+// previous call. It covers the peer port and any Splicer that uses this Mux.
 func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 
-// Drop aborts all streams from and to a member. Change the Directory first, so that the member
-// can't open new ones.
+// Drop aborts all streams from and to a member. Remove the member from the Directory first, so that
+// it cannot open new streams.
 func (m *Mux) Drop(id string) {
 	m.warm.drop(id)
 	if n := m.streams.abort(func(s *Stream) bool { return s.peer.ID == id }); n > 0 {
@@ -211,8 +219,9 @@ func (m *Mux) Close() error {
 	return err
 }
 
-// serve accepts connections. It runs each handshake in its own goroutine, so a slow client can't
-// block it. The pending type limits the number of concurrent handshakes.
+// serve accepts connections. It runs each handshake in its own goroutine, so that a slow client
+// cannot block the accept loop. The number of concurrent handshakes is limited by m.pending and
+// m.pendingMembers.
 func (m *Mux) serve() {
 	var pause time.Duration
 	for {
@@ -247,8 +256,8 @@ func (m *Mux) serve() {
 	}
 }
 
-// handshake runs the TLS handshake on an accepted connection, and then hands it to an acceptQueue
-// or closes it.
+// handshake runs the TLS handshake on an accepted connection. It passes the connection to an
+// acceptQueue on success, and closes it on failure.
 func (m *Mux) handshake(conn net.Conn) {
 	deadline := time.Now().Add(m.cfg.HandshakeTimeout)
 	ctx, cancel := context.WithDeadline(m.ctx, deadline)
@@ -279,8 +288,8 @@ func (m *Mux) handshake(conn net.Conn) {
 	}
 }
 
-// deliver registers the stream, checks the membership again, sends the admission to the dialer, and
-// queues the stream for Accept.
+// deliver registers the stream, checks again that the peer is allowed to open it, tells the peer
+// that it was admitted, and queues the stream for Accept.
 func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) error {
 	queue := m.raft
 	switch s.proto {
@@ -293,8 +302,8 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 	}
 	from := addrOf(s)
 	if s.proto == protoJoin {
-		// Join streams expire, so that non-members can't hold all slots. A node that is still
-		// joining dials again.
+		// Join streams have a limited lifetime, so that non-members cannot hold all slots forever.
+		// A node that needs longer to join dials again.
 		var ok bool
 		s.slot, ok = m.joining.Take(from, func() {
 			m.limited.Add(from)
@@ -326,8 +335,8 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 	return queue.offer(s)
 }
 
-// admit decides who may open a stream. Any node with a key may open a join stream. Only members may
-// open the others.
+// admit decides whether the remote node may open the requested type of stream. Any node with a key
+// may open a join stream. All other types are restricted to members.
 func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 	key, err := peerKey(state)
 	if err != nil {
@@ -357,9 +366,9 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 }
 
 func (m *Mux) logRejection(conn net.Conn, err error) {
-	if m.ctx.Err() != nil || !m.refusals.Allow() {
+	if m.ctx.Err() != nil || !m.rejections.Allow() {
 		return
 	}
 	// Truncate the error, because a TLS error can quote unauthenticated input.
-	m.log.Warn("refused a stream", "remote", conn.RemoteAddr().String(), "error", fmt.Sprintf("%.300s", err))
+	m.log.Warn("rejected a stream", "remote", conn.RemoteAddr().String(), "error", fmt.Sprintf("%.300s", err))
 }

@@ -201,8 +201,8 @@ func TestRaftStreamsOfVoters(t *testing.T) {
 		t.Error("a stream outlived the right to it")
 	}
 	_ = out.Close()
-	if _, err := dial(a, "b"); !errors.Is(err, ErrRefused) {
-		t.Errorf("raft stream of a member without a vote: %v, want ErrRefused", err)
+	if _, err := dial(a, "b"); !errors.Is(err, ErrRejected) {
+		t.Errorf("raft stream of a member without a vote: %v, want ErrRejected", err)
 	}
 	in = accepted(a.Raft())
 	if out, err = dial(b, "a"); err != nil {
@@ -222,11 +222,11 @@ func TestNonMembers(t *testing.T) {
 	outsider := listen(t, "a", outsiders) // uses a member's name, but b does not know its key
 	full.put(Peer{ID: "a", Addr: "127.0.0.1:1", Key: Fingerprint(&newKey(t).PublicKey)})
 
-	if _, err := outsider.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrRefused) {
-		t.Errorf("raft: %v, want ErrRefused", err)
+	if _, err := outsider.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrRejected) {
+		t.Errorf("raft: %v, want ErrRejected", err)
 	}
-	if _, err := outsider.DialPeer(t.Context(), "b"); !errors.Is(err, ErrRefused) {
-		t.Errorf("peer: %v, want ErrRefused", err)
+	if _, err := outsider.DialPeer(t.Context(), "b"); !errors.Is(err, ErrRejected) {
+		t.Errorf("peer: %v, want ErrRejected", err)
 	}
 	in := accepted(b.Joiners())
 	out, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key())
@@ -349,20 +349,22 @@ func TestDropClosesEveryStreamOfAMember(t *testing.T) {
 	if _, err := a.DialPeer(t.Context(), "b"); !errors.Is(err, ErrNotMember) {
 		t.Errorf("peer dial after removal: %v, want ErrNotMember", err)
 	}
-	if _, err := b.Raft().Dial("a", 10*time.Second); !errors.Is(err, ErrRefused) {
-		t.Errorf("dial by the removed: %v, want ErrRefused", err)
+	if _, err := b.Raft().Dial("a", 10*time.Second); !errors.Is(err, ErrRejected) {
+		t.Errorf("dial by the removed: %v, want ErrRejected", err)
 	}
 }
 
-// A member is removed after the check in the handshake and before its stream is registered. Drop
-// does not find the stream, so the second check must reject it.
+// A member is removed after it has passed the check in the handshake, but before its stream is
+// registered. Drop does not find the stream, so the check after registration must reject it.
 func TestRemovalDuringTheHandshake(t *testing.T) {
 	dirA, dirB := &members{}, &members{}
 	a, b := listen(t, "a", dirA, dirB), listen(t, "b", dirB, dirA)
 	var looks atomic.Int64
 	dirB.mu.Lock()
 	dirB.hook = func([32]byte) {
-		if looks.Add(1) == 2 { // second of three lookups: during the handshake, after it, and after registration
+		// the key is looked up during the handshake, after it, and after the stream is registered;
+		// this is the second lookup
+		if looks.Add(1) == 2 {
 			dirB.remove("a")
 			b.Drop("a")
 		}
@@ -702,8 +704,8 @@ func TestJoinersAreBounded(t *testing.T) {
 		return m, open
 	}
 	b, _ := full("b", time.Hour)
-	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRefused) {
-		t.Errorf("a third joiner: %v, want ErrRefused", err)
+	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRejected) {
+		t.Errorf("a third joiner: %v, want ErrRejected", err)
 	}
 	// Joining nodes do not block members.
 	a := listen(t, "a", dir)
@@ -892,7 +894,7 @@ func TestWarm(t *testing.T) {
 	ended(t, "the reserve of a node that is no peer", s)
 }
 
-func TestListenRefuses(t *testing.T) {
+func TestListenRejects(t *testing.T) {
 	good := Config{Addr: "127.0.0.1:0", ID: "a", Signer: newKey(t), Directory: &members{}}
 	p384, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
 	if err != nil {
@@ -915,7 +917,7 @@ func TestListenRefuses(t *testing.T) {
 }
 
 // The number of log lines that non-members can cause is limited.
-func TestRefusalsAreLimitedInTheLog(t *testing.T) {
+func TestRejectionsAreLimitedInTheLog(t *testing.T) {
 	var buf lockedBuffer
 	dir := &members{}
 	b := listenWith(t, Config{
@@ -930,8 +932,8 @@ func TestRefusalsAreLimitedInTheLog(t *testing.T) {
 		_, _ = c.Read(make([]byte, 1)) // block until the other end closes the connection
 		_ = c.Close()
 	}
-	if n := bytes.Count(buf.bytes(), []byte("refused a stream")); n == 0 || n > 25 {
-		t.Errorf("%d lines for 100 refusals", n)
+	if n := bytes.Count(buf.bytes(), []byte("rejected a stream")); n == 0 || n > 25 {
+		t.Errorf("%d lines for 100 rejections", n)
 	}
 }
 

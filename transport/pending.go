@@ -9,17 +9,17 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pending holds the connections whose handshake is in progress, oldest first. When it is full, a
-// new connection evicts the oldest one of the network with the most handshakes. An attacker who
-// opens idle connections thus evicts only their own, and a member, whose handshake takes
-// milliseconds, gets through.
+// pending holds the connections whose TLS handshake is in progress, oldest first. When the list is
+// full, a new connection evicts the oldest connection of the network with the most handshakes. An
+// attacker who opens idle connections thus evicts only their own connections. A member's handshake
+// takes only milliseconds, so it still succeeds.
 type pending struct {
-	mu      sync.Mutex
-	limit   int
-	refused func(netip.Addr) // called for each evicted connection; may be nil
-	conns   []net.Conn
-	closed  bool
-	peak    int // highest number of connections, for tests
+	mu       sync.Mutex
+	limit    int
+	rejected func(netip.Addr) // called for each evicted connection; may be nil
+	conns    []net.Conn
+	closed   bool
+	peak     int // highest number of simultaneous connections so far; used by tests
 }
 
 func (p *pending) add(c net.Conn) bool {
@@ -36,8 +36,8 @@ func (p *pending) add(c net.Conn) bool {
 	return true
 }
 
-// evict closes the oldest connection of the network that has the most. The rule applies recursively
-// to the subnets of that network.
+// evict closes the oldest connection of the network that has the most connections. Within an IPv6
+// network, it likewise picks the subnet with the most connections.
 func (p *pending) evict() {
 	among := slices.Clone(p.conns)
 	for level := 0; level < len(networkOf(among[0])); level++ {
@@ -54,8 +54,8 @@ func (p *pending) evict() {
 	oldest := among[0]
 	_ = oldest.Close()
 	p.conns = slices.DeleteFunc(p.conns, func(c net.Conn) bool { return c == oldest })
-	if p.refused != nil {
-		p.refused(addrOf(oldest))
+	if p.rejected != nil {
+		p.rejected(addrOf(oldest))
 	}
 }
 

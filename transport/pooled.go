@@ -7,10 +7,11 @@ import (
 	"time"
 )
 
-// pooled is a Raft stream that reconnects if the other end closed it while it was idle in raft's
-// pool. Raft waits for the response to each request, so an idle stream has no data in flight and
-// can be replaced. Without this, a candidate whose peers had restarted would lose their votes: it
-// would send its requests on dead streams, and raft does not retry them.
+// pooled is a Raft stream that reconnects if the other end closed it while it was idle in the raft
+// library's connection pool. Replacing an idle stream loses no data, because the library waits for
+// the response to each request. Without reconnecting, a candidate would send its vote requests on
+// dead streams after its peers had restarted. The candidate would miss their votes, because the
+// library does not retry vote requests.
 //
 // Raft uses a pooled connection from one goroutine at a time.
 type pooled struct {
@@ -29,10 +30,12 @@ func (p *pooled) Read(b []byte) (int, error) {
 	return p.Conn.Read(b)
 }
 
-// slowestLink is the lowest supported bandwidth to a follower, in bytes per second: 1 Mbit/s.
+// slowestLink is the lowest supported bandwidth to a follower, in bytes per second. It equals 1
+// Mbit/s.
 const slowestLink = 1e6 / 8
 
-// Write extends raft's deadline by the time that b takes on the slowest link.
+// Write sends b. To allow for slow networks, it extends the deadline by the time needed to send b
+// at the slowestLink bandwidth.
 func (p *pooled) Write(b []byte) (int, error) {
 	if p.idle {
 		p.idle = false
@@ -60,15 +63,15 @@ func (p *pooled) reconnect() error {
 	return fresh.SetDeadline(p.deadline)
 }
 
-// SetDeadline sets the deadline, and remembers it in case the stream is replaced. Raft sets no
-// other deadlines.
+// SetDeadline sets the deadline, and remembers it in case the stream is replaced. The raft library
+// never calls SetReadDeadline or SetWriteDeadline, so those need no wrapper.
 func (p *pooled) SetDeadline(t time.Time) error {
 	p.deadline = t
 	return p.Conn.SetDeadline(t)
 }
 
-// isOpenAndIdle reports whether a stream is open and has no unread data. Between requests, the peer
-// sends nothing unless it closes the stream.
+// isOpenAndIdle reports whether a stream is open and has no unread data. Between requests, unread
+// data can only mean that the peer is closing the stream.
 func isOpenAndIdle(conn net.Conn) bool {
 	s, ok := conn.(*Stream)
 	if !ok {

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// nodeAddr is a node ID as a net.Addr. Raft's configuration holds IDs instead of network addresses,
-// so Dial can look up the pinned key, and a node can change its address.
+// nodeAddr is a node ID as a net.Addr. The Raft configuration holds node IDs instead of network
+// addresses. That lets Dial look up a node's pinned key by ID, and lets a node change its address.
 type nodeAddr string
 
 func (nodeAddr) Network() string  { return "hizo" }
@@ -25,8 +25,8 @@ var _ raft.StreamLayer = raftLayer{}
 // Raft returns the stream layer for a raft.NetworkTransport. Closing it closes only Raft's streams.
 func (m *Mux) Raft() raft.StreamLayer { return raftLayer{acceptQueue: m.raft, m: m} }
 
-// Dial returns a Raft stream to the node with the given ID. It uses the spare stream if there is
-// one (see Warm).
+// Dial returns a Raft stream to the node whose ID is given as the address. It uses a stream that
+// Mux.Warm opened in advance, if there is one.
 func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	select {
 	case <-r.done:

@@ -19,25 +19,28 @@ import (
 
 // SpliceConfig configures a Splicer.
 type SpliceConfig struct {
-	Mux *Mux // this node's peer port
+	Mux *Mux // used to connect to the leader's peer port
 
-	// Leader returns the ID of the node to forward new connections to. "" means that this node
-	// serves them, for example because it is the leader or knows none.
+	// Leader returns the ID of the node to forward new connections to. An empty ID means that this
+	// node serves them, for example because it is the leader or knows of no leader. Leader must not
+	// block.
 	//
-	// A non-empty port is the address of the leader's client port. It is used if the leader accepts
-	// no forwarded connections from this node at its peer port. The leader then sees this node's
-	// address instead of the client's. Leader must not block.
+	// If the `port` result is not empty, it is the address of the leader's client port, and
+	// connections are forwarded there instead of to the leader's peer port. This is a fallback for
+	// nodes that are not allowed to forward over the peer port. The leader then sees this node's
+	// address instead of the client's.
 	Leader func() (id, port string)
 	// Changed returns a channel that is closed when the leader changes.
 	Changed func() <-chan struct{}
 
-	// Browsers forwards connections to the leader's Mux.Browsers; Leader must then return no port.
-	// A browser can't find the leader by itself, so locally served connections are closed within a
-	// second after Leader returns a node.
+	// Browsers is set if the listener serves the web UI. Connections are then forwarded to the
+	// leader's Mux.Browsers, and the Leader function must return an empty port. A browser cannot
+	// find the leader by itself. So when this node starts forwarding, the Splicer closes the
+	// locally served connections within a second, which makes the browsers reconnect.
 	Browsers bool
-	// Leaderless reports whether this node knows no leader. It is required with Browsers, and must
-	// not block. One late heartbeat can cause this state without a leader change, so forwarded
-	// browsers keep their connections for leaderlessGrace.
+	// Leaderless reports whether this node currently knows of no leader. It is required if Browsers
+	// is set, and must not block. A single late heartbeat can briefly cause that state, so
+	// forwarded browser connections are closed only if the state lasts for leaderlessGrace.
 	Leaderless func() bool
 
 	MaxConns int // maximum connections forwarded at once; default 8192
@@ -54,14 +57,16 @@ type Splicer struct {
 	cfg      SpliceConfig
 	log      *slog.Logger
 	warnings *rate.Limiter
-	slots    *limit.Pool // one slot per forwarded connection
+	slots    *limit.Pool // limits the number of forwarded connections
 
 	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 
 	mu   sync.Mutex
-	path *path     // route to the current leader; nil if connections are served locally
-	lost time.Time // time at which the leader was lost, while its route is still kept; otherwise zero
+	path *path // route to the current leader; nil if this node serves connections itself
+	// The lost field is the time since which this node has known no leader. It is set only while
+	// the route to the previous leader is still open.
+	lost time.Time
 
 	localConns sync.Map // set of open *localConn
 }
@@ -83,18 +88,20 @@ func NewSplicer(ln net.Listener, cfg SpliceConfig) *Splicer {
 	return s
 }
 
-// Close closes the listener, and the forwarded connections, but not those that Accept has returned.
-// It returns the listener's error.
+// Close closes the listener and all forwarded connections. Connections that Accept has returned
+// stay open. Close returns the listener's error.
 func (s *Splicer) Close() error {
 	s.cancel()
 	return s.Listener.Close()
 }
 
-// watchLeader closes the connections to a former leader, so that their clients reconnect.
+// watchLeader closes the forwarded connections whenever the leader changes, so that their clients
+// reconnect and reach the new leader.
 func (s *Splicer) watchLeader() {
 	var tick <-chan time.Time
 	if s.cfg.Browsers {
-		tick = time.Tick(time.Second) // the result of Leader can change without a leader change
+		// also poll, because cfg.Leader's result can change without a new leader
+		tick = time.Tick(time.Second)
 	}
 	for {
 		changed := s.cfg.Changed()
@@ -148,19 +155,19 @@ func (c *localConn) Close() error {
 	return c.Conn.Close()
 }
 
-// forward forwards a connection in the background. If no slot is free, the client with the most
-// connections loses one.
+// forward forwards a connection to the leader in the background. If the connection limit is
+// reached, it closes a connection of the client that has the most.
 func (s *Splicer) forward(p *path, conn net.Conn) {
 	ctx, cancel := context.WithCancel(p.ctx)
-	refuse := func() {
+	reject := func() {
 		cancel()
 		_ = conn.Close()
 		s.cfg.Mux.limited.Add(addrOf(conn))
 		s.warn("too many client connections", "limit", s.cfg.MaxConns)
 	}
-	slot, ok := s.slots.Take(networkOf(conn), 1, refuse)
+	slot, ok := s.slots.Take(networkOf(conn), 1, reject)
 	if !ok {
-		refuse()
+		reject()
 		return
 	}
 	go func() {
@@ -178,8 +185,8 @@ func (s *Splicer) warn(text string, args ...any) {
 	}
 }
 
-// currentPath returns the path to the current leader, or nil if connections are served locally. It
-// closes the path to a former leader.
+// currentPath returns the route to the current leader, or nil if this node serves connections
+// itself. If the leader has changed, it closes the route to the former leader.
 func (s *Splicer) currentPath() *path {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -221,7 +228,7 @@ type path struct {
 	end      context.CancelFunc
 	shared   *grpc.ClientConn // connection to the leader's peer port; unused when forwarding to its client port
 
-	// Used only when forwarding to the leader's client port.
+	// The following fields are used only when forwarding to the leader's client port.
 	dialing sync.RWMutex // read-locked during each dial
 	dialed  sync.Map     // local addresses of this node's connections to the leader's client port
 }
@@ -245,7 +252,8 @@ func newPath(m *Mux, id, port string) *path {
 		panic(err) // cannot happen: the options are constant
 	}
 	if port == "" {
-		p.shared.Connect() // connect eagerly, so that no client waits for the HSM handshake
+		// connect now, so that the first client does not wait for the slow HSM-signed handshake
+		p.shared.Connect()
 	}
 	return p
 }
@@ -255,11 +263,11 @@ func (p *path) close() {
 	_ = p.shared.Close()
 }
 
-// forwardTimeout limits how long a client waits for a stream to the leader.
+// forwardTimeout limits how long a client waits for this node to connect to the leader.
 const forwardTimeout = 5 * time.Second
 
-// forward relays between a client and the leader until one of them closes the connection, or ctx is
-// done.
+// forward copies data between a client and the leader until one of them closes the connection, or
+// ctx is done.
 func (p *path) forward(ctx context.Context, client net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -292,9 +300,10 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 	return nil
 }
 
-// The leader's client port may lead back to this node, for example if its address is that of a load
-// balancer. Then this node would accept its own connections as those of clients, forward them
-// again, and loop forever. So it serves its own connections itself.
+// The leader's client address may lead back to this node, for example if it is the address of a
+// load balancer. This node would then accept a connection that it dialed itself, and forward it
+// again in an endless loop. To prevent that, it remembers the connections that it dials, and serves
+// them locally.
 
 // dial connects to the leader's client port.
 func (p *path) dial(ctx context.Context) (net.Conn, error) {

@@ -201,11 +201,11 @@ func TestWhoMayForwardClients(t *testing.T) {
 	taken := make(chan net.Conn, 1)
 	serve(n1.Clients(), func(c net.Conn) { taken <- c })
 	n0 := listen(t, "n0", &there) // n0 is not in n1's directory
-	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRefused) {
+	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRejected) {
 		t.Errorf("a non-member: %v", err)
 	}
 	here.put(Peer{ID: "n0", Key: n0.Key(), Raft: true})
-	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRefused) {
+	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRejected) {
 		t.Errorf("a member that is not approved: %v", err)
 	}
 	here.put(Peer{ID: "n0", Key: n0.Key(), Clients: true})

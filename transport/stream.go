@@ -10,10 +10,10 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// admitted is the byte that a Mux sends first on a stream that it has admitted. In TLS 1.3, the
-// handshake ends for the dialer before the other node has checked its certificate (RFC 8446,
-// section 4.4.4). Without this byte, the dialer would learn of a rejection only when its first call
-// fails.
+// admitted is the first byte that a Mux sends on an incoming stream, to signal that it has accepted
+// the stream. In TLS 1.3, the dialer finishes its handshake before the other node has checked the
+// dialer's certificate (RFC 8446, section 4.4.4). Without this byte, the dialer would learn of a
+// rejection only when its first call fails.
 const admitted = 0x01
 
 // confirmed is sent instead of the admitted byte when a confirmation certificate follows
@@ -33,16 +33,16 @@ type Stream struct {
 // Peer returns the node at the other end.
 func (s *Stream) Peer() Peer { return s.peer }
 
-// Close ends the stream with TLS's close_notify.
+// Close closes the stream gracefully, by sending a TLS close_notify alert.
 //
-// It returns the error of tls.Conn.Close.
+// It returns any error from tls.Conn.Close.
 func (s *Stream) Close() error {
 	s.unregister()
 	return s.Conn.Close()
 }
 
-// abort closes the stream immediately, unlike Close, which can take seconds if the other node does
-// not read.
+// abort closes the TCP connection immediately. In contrast, Close can block for seconds if the
+// other node is not reading.
 func (s *Stream) abort() {
 	s.unregister()
 	_ = s.NetConn().Close()
@@ -58,14 +58,14 @@ func (s *Stream) unregister() {
 
 var errTooManyJoiners = errors.New("too many streams from non-members; try again later")
 
-// registry holds all open streams, so that those of a removed member can be aborted.
+// registry tracks all open streams, so that the streams of a removed member can be aborted.
 type registry struct {
 	mu      sync.Mutex
 	streams map[*Stream]struct{}
 	closed  bool
 }
 
-// add registers a stream.
+// add registers a stream. It returns net.ErrClosed if the registry is closed.
 func (r *registry) add(s *Stream) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,7 +85,7 @@ func (r *registry) remove(s *Stream) {
 	delete(r.streams, s)
 }
 
-// abort aborts the streams that match, and returns their number.
+// abort aborts the streams for which the match function returns true, and returns their number.
 func (r *registry) abort(match func(*Stream) bool) int {
 	r.mu.Lock()
 	var picked []*Stream
@@ -108,8 +108,8 @@ func (r *registry) close() {
 	r.abort(func(*Stream) bool { return true })
 }
 
-// acceptQueue is the listener for the streams of one protocol, or for the clients that members
-// forward.
+// acceptQueue is a net.Listener that is fed from a channel. A Mux has one for each stream protocol,
+// and for the client connections that other members forward.
 type acceptQueue struct {
 	addr    net.Addr
 	queue   chan net.Conn
@@ -127,8 +127,8 @@ func newAcceptQueue(addr net.Addr, backlog int, onClose func()) *acceptQueue {
 
 var errBacklog = errors.New("the accept queue of this protocol is full")
 
-// offer hands a connection to the queue. It never blocks, so a stalled queue can't delay
-// handshakes.
+// offer adds a connection to the queue. It never blocks, so a consumer that is slow to call Accept
+// cannot delay handshakes.
 func (l *acceptQueue) offer(c net.Conn) error {
 	select {
 	case <-l.done:

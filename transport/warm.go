@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// spareStreams keeps one idle Raft stream open to each other member. Followers do not talk to each
-// other while there is a leader, so each election would otherwise start with handshakes that need
-// signatures from two HSMs. The next Warm replaces a spare that has broken.
+// spareStreams keeps one idle Raft stream open to each other member, to speed up elections.
+// Followers do not talk to each other while there is a leader. Without spare streams, each election
+// would therefore start with TLS handshakes, which need a slow HSM signature at each end. A spare
+// stream that has broken is replaced by the next call to Mux.Warm.
 type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
@@ -22,8 +23,9 @@ type spare struct {
 
 func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
 
-// Warm keeps a spare Raft stream open to exactly these members. It dials them concurrently, and
-// waits for the dials. Call it about once a second.
+// Warm keeps one idle Raft stream open to each of the given members, and closes the idle streams to
+// all other nodes. It dials concurrently, and returns when all dials have finished. Call it about
+// once a second.
 func (m *Mux) Warm(ctx context.Context, ids []string) {
 	want := make(map[string]bool, len(ids))
 	var wg sync.WaitGroup
@@ -94,8 +96,9 @@ func (w *spareStreams) put(id string, s *Stream) {
 	if old != nil {
 		old.s.abort()
 	}
-	// The other node sends nothing before it gets a request. So this read returns only when the
-	// stream breaks, or when the take method sets a deadline.
+	// Detect a broken stream by reading in the background. The other node sends nothing until it
+	// gets a request, so the read returns only when the stream breaks, or when spareStreams.take
+	// interrupts it by setting a deadline.
 	go func() {
 		n, err := s.Read(make([]byte, 1))
 		if n > 0 {
@@ -105,7 +108,8 @@ func (w *spareStreams) put(id string, s *Stream) {
 	}()
 }
 
-// take removes and returns the spare stream, or nil if there is no working one.
+// take removes and returns the spare stream to the given member. It returns nil if there is no such
+// stream, or if the stream is broken.
 func (w *spareStreams) take(id string) *Stream {
 	w.mu.Lock()
 	sp := w.spares[id]

@@ -1,5 +1,6 @@
-// Package apierror defines the errors that clients see. One table maps each reason to its gRPC
-// code, its default message, and the sentinel errors and Apply results that it represents.
+// Package apierror defines the errors that clients see. Each error has a reason, such as
+// NOT_LEADER. One table gives the gRPC code and the default message of each reason. The same table
+// maps internal errors and the state machine's result codes to reasons.
 package apierror
 
 import (
@@ -15,10 +16,10 @@ import (
 
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/crypto/hybrid"
@@ -60,8 +61,8 @@ func (e *Error) GRPCStatus() *status.Status {
 type reason struct {
 	code        codes.Code
 	next        string     // default message: what happened and what to do next
-	passThrough bool       // whether clients get the original error text, not the default message
-	codes       []fsm.Code // Apply result codes that map to this reason
+	passThrough bool       // if true, clients get the original error text instead of the default message
+	codes       []fsm.Code // result codes of the state machine that map to this reason
 	errs        []error    // sentinel errors that map to this reason
 }
 
@@ -71,7 +72,7 @@ var reasons = map[string]reason{
 		code: codes.Unavailable, next: "this node does not lead the cluster: send the request to the leader",
 	},
 	hizov1.ReasonSealed: {
-		code: codes.Unavailable, next: "this node is sealed: operators unseal it with `hizo cluster unseal`",
+		code: codes.Unavailable, next: "this node is sealed: key holders unseal it with `hizo cluster unseal`",
 		codes: []fsm.Code{fsm.CodeSealed}, errs: []error{cluster.ErrSealed, keyring.ErrClosed},
 	},
 	hizov1.ReasonNotInitialized: {
@@ -121,7 +122,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeConflict, fsm.CodeRotating},
 	},
 	hizov1.ReasonRequestReused: {
-		code: codes.InvalidArgument, next: "the request id was used for another request: make a new one",
+		code: codes.InvalidArgument, next: "the request id was used for another request: generate a new one",
 		codes: []fsm.Code{fsm.CodeRequestReused},
 	},
 	hizov1.ReasonRequestExpired: {
@@ -148,7 +149,7 @@ var reasons = map[string]reason{
 		errs: []error{
 			name.ErrNotCanonical, policy.ErrDuplicate, hybrid.ErrPublicKey, shares.ErrThreshold, auth.ErrWeakPassword,
 			cluster.ErrCSR, cluster.ErrJoinToken, cluster.ErrNoRecipients, shares.ErrRecipient,
-			sealedvalue.ErrFormat, sealedvalue.ErrOpen, sealedvalue.ErrTooLarge, sealedvalue.ErrExpiry,
+			encryptedvar.ErrFormat, encryptedvar.ErrOpen, encryptedvar.ErrTooLarge, encryptedvar.ErrExpiry,
 		},
 	},
 	hizov1.ReasonTooLarge: {
@@ -176,7 +177,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonKeyExhausted: {
 		code:  codes.FailedPrecondition,
-		next:  "the vault's key has encrypted as many data keys as is safe: make a new one with `hizo vault rotate-key`",
+		next:  "the vault's key has encrypted as many data keys as is safe: rotate it with `hizo vault rotate-key`",
 		codes: []fsm.Code{fsm.CodeKeyExhausted},
 	},
 	hizov1.ReasonWrongShare: {
@@ -286,8 +287,9 @@ func From(err error) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
 	}
-	// Apply rejected an internal command of this node, such as one for a backup. Expose the reason
-	// to the client only if the call is safe to retry.
+	// A CodeError means that the state machine rejected a command that the node itself issued, for
+	// example during a backup. The client sees the specific reason only if it is temporary (gRPC
+	// code Unavailable), so that the client knows to retry.
 	if e, ok := errors.AsType[*cluster.CodeError](err); ok && reasons[byCode(e.Code)].code == codes.Unavailable {
 		return &Error{Reason: byCode(e.Code), Cause: err}
 	}
@@ -301,14 +303,15 @@ func From(err error) *Error {
 	return &Error{Reason: hizov1.ReasonInternal, Cause: err}
 }
 
-// FromResult converts a result of Apply to an error. It returns nil for CodeOK.
+// FromResult converts the state machine's result for a command to an error. It returns nil for
+// CodeOK.
 func FromResult(r fsm.Result) error {
 	if r.Code == fsm.CodeOK {
 		return nil
 	}
 	e := &Error{Reason: byCode(r.Code)}
 	if r.Code == fsm.CodeRotating {
-		e.Message = "a rotation of this secret is under way: wait until it has finished (`hizo rotation status`), or end it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` ends it too"
+		e.Message = "a rotation of this secret is in progress: wait until it has finished (`hizo rotation status`), or cancel it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` cancels it too"
 	}
 	if r.Code == fsm.CodeConflict {
 		e.Message = fmt.Sprintf("the current version is %d, not the one demanded: read it and decide again", r.Version)
@@ -332,12 +335,12 @@ func RateLimited(after time.Duration) *Error {
 	}}
 }
 
-// SealedByCommand returns the error for a cluster that an operator has sealed. All nodes are then
-// sealed, so the error tells clients not to try another node.
+// SealedByCommand returns the error for a cluster that was sealed with `hizo cluster seal`. That
+// command seals all nodes, so the error tells clients not to try another node.
 func SealedByCommand() *Error {
 	return &Error{
 		Reason:  hizov1.ReasonSealed,
-		Message: "the cluster was sealed by `hizo cluster seal`: operators unseal it with `hizo cluster unseal`",
+		Message: "the cluster was sealed by `hizo cluster seal`: key holders unseal it with `hizo cluster unseal`",
 		Info:    map[string]string{hizov1.InfoSealedBy: hizov1.SealedByCommand},
 	}
 }
@@ -347,7 +350,8 @@ func Conflict(format string, args ...any) *Error {
 	return Newf(hizov1.ReasonConflict, format, args...)
 }
 
-// NotFound returns a NOT_FOUND error. The message must name the kind and name of the object.
+// NotFound returns a NOT_FOUND error. The message must identify the missing object, as in "secret
+// ml/db".
 func NotFound(format string, args ...any) *Error { return Newf(hizov1.ReasonNotFound, format, args...) }
 
 // New returns an error with the reason's default message.
@@ -358,7 +362,8 @@ func Newf(reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// LacksObject reports whether err is a NOT_FOUND or EXISTS error that does not yet name its object.
+// LacksObject reports whether err is a NOT_FOUND or EXISTS error whose message does not yet say
+// which object is missing or already exists.
 func LacksObject(err error) bool {
 	if err == nil {
 		return false

@@ -93,7 +93,7 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 }
 
 // internal lists the sentinel errors that indicate a bug or a disk fault, and that no request
-// should encounter. Clients see only an internal error; the details go to the server log.
+// should encounter. Clients see only an internal error, and the details go to the server log.
 var internal = map[string][]string{
 	"../../cluster": {
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",

@@ -1,5 +1,6 @@
-// Package apitest starts an in-process cluster with its API: three nodes, gRPC servers over TLS on
-// loopback, and an enrolled SecurityEngineer. API, client and fault injection tests use it.
+// Package apitest starts an in-process cluster for API, client and fault injection tests. The
+// cluster has three nodes, which serve gRPC over TLS on loopback, and one user with the
+// SecurityEngineer role.
 //
 //	c := apitest.Start(t, apitest.Options{})
 //	alice := c.Engineer                       // SecurityEngineer, Operator and Auditor
@@ -48,13 +49,13 @@ type Options struct {
 	// Splice makes followers proxy client connections to the leader, like hizod's clients.splice
 	// setting.
 	Splice bool
-	// Wrap replaces the node that the API uses, to inject faults.
+	// Wrap, if set, wraps the node that each API server uses, so that a test can inject faults.
 	Wrap func(id string, node api.Node) api.Node
 
 	// Leases creates the lease engine of a node. It is called once per node. If nil, leases are
 	// disabled.
 	Leases func(id string) *lease.Engine
-	// Configure changes the configuration of a server, such as its engines.
+	// Configure, if set, can modify the configuration of each API server before it starts.
 	Configure func(*api.Config)
 }
 
@@ -74,7 +75,7 @@ type Cluster struct {
 type Server struct {
 	*api.Server
 	Addr    string
-	Metrics *prometheus.Registry // API metrics; the node has a separate registry
+	Metrics *prometheus.Registry // metrics of the API server only
 	done    chan struct{}
 }
 
@@ -85,18 +86,19 @@ type Session struct {
 	Principal string
 }
 
-// Start starts a cluster, waits until it is ready, and logs in a SecurityEngineer.
+// Start starts a cluster, waits until it is ready, and logs in a user with the SecurityEngineer
+// role.
 func Start(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	if opts.Passwords == (auth.Params{}) {
 		opts.Passwords = FastPasswords
 	}
-	if opts.Limits.Anonymous.Address == (limit.Rate{}) {
+	if opts.Limits.Rates.Anonymous.Address == (limit.Rate{}) {
 		wide := limit.Rate{Every: 1, Burst: 1 << 20}
-		opts.Limits.Anonymous = limit.LimiterConfig{Address: wide, Pair: wide, Account: wide, Total: wide}
+		opts.Limits.Rates.Anonymous = limit.LimiterConfig{Address: wide, Pair: wide, Account: wide, Total: wide}
 	}
-	if opts.Limits.Self == (limit.Rate{}) {
-		opts.Limits.Self = limit.Rate{Every: 1, Burst: 1 << 20}
+	if opts.Limits.Rates.Self == (limit.Rate{}) {
+		opts.Limits.Rates.Self = limit.Rate{Every: 1, Burst: 1 << 20}
 	}
 	c := &Cluster{
 		opts: opts, addrs: make(map[string]string), servers: make(map[string]*Server),
@@ -152,8 +154,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// StartAny is like Start, for tests that work with any number of nodes. The cluster has one node,
-// which is much cheaper, or three in the integration tier.
+// StartAny is like Start, for tests that work with any number of nodes. By default it starts one
+// node, which is much cheaper. In integration test runs it starts three.
 func StartAny(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	opts.Nodes = cmp.Or(opts.Nodes, testenv.Size(1, 3))
@@ -264,7 +266,7 @@ func (c *Cluster) Kill(n *clustertest.Node) {
 	c.Cluster.Kill(n)
 }
 
-// Restart starts a node that was stopped or killed, with its API.
+// Restart starts a stopped or killed node again, together with its API server.
 func (c *Cluster) Restart(n *clustertest.Node) {
 	c.T.Helper()
 	c.stopServer(n.ID)
@@ -307,7 +309,7 @@ func (c *Cluster) As(login *hizov1.LoginResponse) *Session {
 	}
 }
 
-// ClientKey returns a random client key for one login.
+// ClientKey returns a random value for the client_key field of a login request.
 func ClientKey() []byte {
 	b := make([]byte, 32)
 	rand.Read(b)
@@ -346,8 +348,8 @@ func (c *Cluster) User(user string, roles ...string) *Session {
 	return c.Login(user)
 }
 
-// Workload creates a workload and logs in with a single-use secret id. It also stores the given
-// policy, unless that is empty.
+// Workload creates a workload and logs in as that workload with a single-use secret ID. If the
+// policy argument is not empty, it is stored as a policy.
 func (c *Cluster) Workload(name, policy string) *Session {
 	c.T.Helper()
 	ctx := c.T.Context()

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FillLog adds n audit records with the action "fill" and the given detail, and waits until a
-// checkpoint covers them.
+// FillLog adds n audit records with the action "fill" and the given detail. It waits until a signed
+// checkpoint of the audit log covers them.
 func (c *Cluster) FillLog(t testing.TB, n int, detail string) {
 	t.Helper()
 	leader := c.Leader()
@@ -27,8 +27,8 @@ func (c *Cluster) FillLog(t testing.TB, n int, detail string) {
 	})
 }
 
-// PruneLog prunes the existing audit records, and returns how many there were. The cluster must be
-// a development cluster that uses the given clock.
+// PruneLog prunes the existing audit records, and returns how many there were. The cluster must run
+// in development mode and use the given clock.
 func (c *Cluster) PruneLog(t testing.TB, clock *clustertest.Clock) uint64 {
 	t.Helper()
 	size := c.Leader().Store().AuditSize()

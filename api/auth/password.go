@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Limits of a password, in bytes.
+// Minimum and maximum length of a password, in bytes.
 const (
 	MinPassword = 12
 	MaxPassword = 1024
@@ -34,9 +34,9 @@ type Params struct {
 	Threads uint8
 }
 
-// DefaultParams are the second recommendation of RFC 9106, section 4, with one lane. A busy server
-// has no idle cores for more lanes. Passwords that were hashed with other parameters remain valid.
-// They get the new parameters when they are changed.
+// DefaultParams are the second recommended option of RFC 9106, section 4, but with one thread,
+// because a busy server has no idle cores. A password that was hashed with other parameters remains
+// valid. The new parameters apply when the user next changes the password.
 var DefaultParams = Params{Memory: 64 << 10, Time: 3, Threads: 1}
 
 // Limits for the parameters of a stored hash. They are checked before the hash is computed.
@@ -49,8 +49,8 @@ const (
 )
 
 var (
-	// ErrWeakPassword matches every error of CheckPassword.
-	ErrWeakPassword = errors.New("password refused")
+	// ErrWeakPassword is wrapped by every error that CheckPassword returns.
+	ErrWeakPassword = errors.New("password rejected")
 	// ErrBusy means that too many passwords are being checked already.
 	ErrBusy = errors.New("too many passwords are being checked at once: try again in a moment")
 	// ErrPasswordHash means that a stored hash cannot be read.
@@ -60,52 +60,54 @@ var (
 // CheckPassword checks a new password. It has to be long enough, must not be the user's name or one
 // repeated character, and must not contain control characters.
 func CheckPassword(user string, password []byte) error {
-	refuse := func(format string, args ...any) error {
+	reject := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", ErrWeakPassword, fmt.Sprintf(format, args...))
 	}
 	switch {
 	case len(password) < MinPassword:
-		return refuse("use at least %d characters", MinPassword)
+		return reject("use at least %d characters", MinPassword)
 	case len(password) > MaxPassword:
-		return refuse("use at most %d bytes", MaxPassword)
+		return reject("use at most %d bytes", MaxPassword)
 	case !utf8.Valid(password):
-		return refuse("it is not valid UTF-8")
+		return reject("it is not valid UTF-8")
 	}
 	distinct := make(map[rune]struct{})
 	for _, r := range string(password) {
 		if unicode.IsControl(r) {
-			return refuse("it holds a control character, perhaps a newline at its end")
+			return reject("it holds a control character, perhaps a newline at its end")
 		}
 		distinct[r] = struct{}{}
 	}
 	if len(distinct) < 5 {
-		return refuse("use at least 5 different characters")
+		return reject("use at least 5 different characters")
 	}
 	lower, userLower := strings.ToLower(string(password)), strings.ToLower(user)
 	if userLower != "" && strings.Trim(strings.ReplaceAll(lower, userLower, ""), " -_.") == "" {
-		return refuse("it is the user name")
+		return reject("it is the user name")
 	}
 	return nil
 }
 
-// Hasher hashes and verifies passwords. Each hash needs Params.Memory and one core, so concurrency
-// is limited. Logins and password changes have separate limits, so that a flood of password changes
-// cannot block logins.
+// Hasher hashes and verifies passwords. It limits the number of concurrent hashes, because each
+// needs Params.Memory KiB of memory and one CPU core. Logins and password changes have separate
+// limits, so that a flood of password changes cannot block logins.
 type Hasher struct {
 	params  Params
 	logins  hashQueue
 	changes hashQueue
 
-	throttled      *limit.Pool   // queued or running logins from networks without a recent login
-	throttledSlots chan struct{} // limits how many throttled logins may use the login slots
-	dummy          phc           // hash to verify for unknown users, so that timing does not reveal them
-	key            func(password, salt []byte, p Params, length uint32) []byte
+	throttled      *limit.Pool   // limits the queued and running VerifyThrottled calls
+	throttledSlots chan struct{} // semaphore that limits how many VerifyThrottled calls hash at once
+	// dummy is the hash that is checked when the user does not exist, so that response times do not
+	// reveal which users exist.
+	dummy phc
+	key   func(password, salt []byte, p Params, length uint32) []byte
 }
 
-// hashQueue limits the running and waiting hashes of one kind.
+// hashQueue limits how many password hashes may run and how many may wait.
 type hashQueue struct {
-	slots chan struct{} // held while hashing
-	queue chan struct{} // held while hashing or waiting for a slot
+	slots chan struct{} // semaphore, held while hashing
+	queue chan struct{} // semaphore, held while waiting and while hashing
 }
 
 func newHashQueue(slots int) hashQueue {
@@ -115,14 +117,16 @@ func newHashQueue(slots int) hashQueue {
 // changeConcurrency is the number of concurrent hashes for password changes.
 const changeConcurrency = 1
 
-// perNetwork is how many throttled logins from one network may wait or run.
+// perNetwork is how many VerifyThrottled calls from one client network may be waiting or running at
+// once.
 const perNetwork = 2
 
-// waitersPerSlot is how many calls may wait for each slot. Further calls get ErrBusy.
+// waitersPerSlot is the length of the wait queue per concurrent hash. When the queue is full, calls
+// get ErrBusy.
 const waitersPerSlot = 16
 
-// NewHasher makes a Hasher that computes at most concurrency hashes for logins at the same time,
-// and one more for password changes.
+// NewHasher returns a Hasher. The concurrency argument limits how many login hashes it computes at
+// once. One additional hash may run for password changes.
 func NewHasher(p Params, concurrency int) (*Hasher, error) {
 	if err := p.check(); err != nil {
 		return nil, err
@@ -154,15 +158,17 @@ func (p Params) check() error {
 
 func argon2id(password, salt []byte, p Params, length uint32) []byte {
 	size := uint64(p.Memory) << 10
-	releaseMemory(size) // free garbage first, so that the hash's memory does not add to it
+	// Free unused memory first, so that the hash's large allocation does not add to it.
+	releaseMemory(size)
 	defer releaseMemory(size)
 	return argon2.IDKey(password, salt, p.Time, p.Memory, p.Threads, length)
 }
 
-// releaseMemory returns unused memory to the kernel. argon2 allocates size bytes per hash, which
-// triggers a garbage collection. That collection sees the memory in use and raises the heap target
-// by as much again, so each hash would cost twice its size. releaseMemory does nothing if the heap
-// is so large that a collection would take longer than the hash.
+// releaseMemory runs the garbage collector and returns unused memory to the kernel. Without it,
+// each hash would cost twice its memory: the large allocation of argon2 triggers a collection,
+// which then sets the next heap target to twice the live memory. The size argument is the hash's
+// memory in bytes. releaseMemory does nothing if the heap is so large that a collection would take
+// longer than the hash.
 func releaseMemory(size uint64) {
 	scanned := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}}
 	if metrics.Read(scanned); scanned[0].Value.Uint64() < 2*size {
@@ -170,7 +176,8 @@ func releaseMemory(size uint64) {
 	}
 }
 
-// Hash returns the PHC string of a password that CheckPassword has accepted.
+// Hash hashes a password with argon2id, and returns the hash in PHC string format. The caller must
+// have validated the password with CheckPassword.
 func (h *Hasher) Hash(ctx context.Context, password []byte) (string, error) {
 	out := phc{params: h.params, salt: random(saltBytes)}
 	var err error
@@ -181,16 +188,17 @@ func (h *Hasher) Hash(ctx context.Context, password []byte) (string, error) {
 	return out.String(), nil
 }
 
-// Verify reports whether the password is the one that was hashed. For a user who does not exist or
-// has no password, pass an empty hash. Verify then does the same work and returns false. After
-// ErrBusy or an error of the context, nothing is known about the password.
+// Verify reports whether the password matches the hash. For a user who does not exist or has no
+// password, pass an empty hash. Verify then does the same work and returns false. If the error is
+// ErrBusy or a context error, the password was not checked.
 func (h *Hasher) Verify(ctx context.Context, hash string, password []byte) (bool, error) {
 	return h.verify(ctx, h.logins, hash, password)
 }
 
-// VerifyThrottled is Verify for a client from a network without a recent login. Such clients share
-// half of the slots, and each network has a short queue. So password guessing does not delay
-// clients from known networks.
+// VerifyThrottled is like Verify, for a client from a network that has had no recent successful
+// login. All such clients together may use only half of the hashing capacity, and each network may
+// queue only a few calls. As a result, password guessing does not delay clients from known
+// networks.
 func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash string, password []byte) (bool, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -208,8 +216,8 @@ func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash st
 	return h.Verify(ctx, hash, password)
 }
 
-// VerifyForChange is Verify for the current password of a user who sets a new one. It does not use
-// the slots of logins.
+// VerifyForChange is like Verify, for checking the current password during a password change. It
+// does not use the hashing slots that are reserved for logins.
 func (h *Hasher) VerifyForChange(ctx context.Context, hash string, password []byte) (bool, error) {
 	return h.verify(ctx, h.changes, hash, password)
 }
@@ -222,7 +230,7 @@ func (h *Hasher) verify(ctx context.Context, l hashQueue, hash string, password 
 			return false, err
 		}
 	}
-	if len(password) > MaxPassword { // returning early is safe, because it reveals nothing about the user
+	if len(password) > MaxPassword { // the fast response does not reveal whether the user exists
 		return false, nil
 	}
 	got, err := h.derive(ctx, l, password, want, uint32(len(want.key)))
@@ -245,10 +253,10 @@ func (h *Hasher) derive(ctx context.Context, l hashQueue, password []byte, p phc
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	// Two keyboards may encode one password differently. Normal form C makes them equal (RFC 8265,
-	// section 4.2.2). Append is used instead of Bytes, because Bytes may return the slice of the
-	// caller, and the result is wiped. Normal form C is at most three times as long (UAX #15), so
-	// one buffer is enough.
+	// Two keyboards may encode the same password differently, so normalize it to Unicode NFC (RFC
+	// 8265, section 4.2.2). Use NFC.Append, because NFC.Bytes may return the caller's own slice,
+	// which the deferred clear would wipe. NFC at most triples the length (UAX #15), so the buffer
+	// is never reallocated.
 	normal := norm.NFC.Append(make([]byte, 0, 3*len(password)), password...)
 	defer clear(normal)
 	return h.key(normal, p.salt, p.params, length), nil

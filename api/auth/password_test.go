@@ -167,7 +167,7 @@ func TestConcurrencyIsBounded(t *testing.T) {
 		for i := range fill {
 			wg.Go(func() {
 				c := t.Context()
-				if i >= slots { // a cancelable call may still win a slot, and then succeeds
+				if i >= slots { // a call that is canceled may still get a slot first, and then succeeds
 					c = ctx
 				}
 				if _, err := h.Verify(c, "", []byte("x")); errors.Is(err, gone) {
@@ -228,7 +228,7 @@ func TestChangesTakeNothingFromLogins(t *testing.T) {
 		}
 		synctest.Wait()
 		if running.Load() != changeConcurrency || busy.Load() != 100-changeConcurrency*(1+waitersPerSlot) {
-			t.Errorf("%d changes run, %d were refused", running.Load(), busy.Load())
+			t.Errorf("%d changes run, %d were rejected", running.Load(), busy.Load())
 		}
 		if _, err := h.Verify(t.Context(), "", []byte("a login")); err != nil {
 			t.Errorf("a login beside them: %v", err)
@@ -347,9 +347,9 @@ func BenchmarkVerify(b *testing.B) {
 	}
 }
 
-// TestPasswordGuessesDelayNobody: guesses from a few networks take at most half of the slots, and
-// leave room in the queue for other unauthenticated clients.
-func TestPasswordGuessesDelayNobody(t *testing.T) {
+// TestPasswordGuessesDelayNoOtherUser: guesses from a few networks take at most half of the slots,
+// and leave room in the queue for other unauthenticated clients.
+func TestPasswordGuessesDelayNoOtherUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 2)
 		release := make(chan struct{})
@@ -373,7 +373,7 @@ func TestPasswordGuessesDelayNobody(t *testing.T) {
 		}
 		synctest.Wait()
 		if running.Load() != 1 || busy.Load() != 400-4*perNetwork {
-			t.Errorf("%d guesses run, %d were refused", running.Load(), busy.Load())
+			t.Errorf("%d guesses run, %d were rejected", running.Load(), busy.Load())
 		}
 		if _, err := h.Verify(t.Context(), "", []byte("a login")); err != nil {
 			t.Errorf("a login from a known network: %v", err)

@@ -19,18 +19,19 @@ type TokenKind string
 // The kinds of bearer secrets.
 const (
 	AccessToken    TokenKind = "hizo_"  // returned by a login
-	SecretID       TokenKind = "hizos_" // a workload's one-time secret
-	EnrollmentCode TokenKind = "hizoe_" // creates the first SecurityEngineer
-	LinkCode       TokenKind = "hizol_" // the URL fragment of a one-time link
+	SecretID       TokenKind = "hizos_" // a one-time secret with which a workload logs in
+	EnrollmentCode TokenKind = "hizoe_" // authorizes creating the first user with the SecurityEngineer role
+	LinkCode       TokenKind = "hizol_" // the secret in a one-time link, carried in the URL fragment
 )
 
-// A token's text is the prefix, 43 random base-62 characters (256 bits), and 6 characters with the
-// CRC-32 (IEEE) of everything before them. The checksum adds no security. It detects truncated or
-// mistyped tokens without a lookup or an audit record, and spares secret scanners false positives.
+// A token's text consists of the prefix, 43 random base-62 characters (256 bits), and a 6-character
+// CRC-32 (IEEE) of everything before it. The checksum adds no security. It lets the server reject
+// truncated or mistyped tokens without a lookup or an audit record. It also helps secret scanners
+// avoid false positives.
 const (
 	alphabet     = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-	randomChars  = 43 // ⌈256 / log2(62)⌉
-	checkChars   = 6  // 62^6 > 2^32
+	randomChars  = 43 // ⌈256 / log2(62)⌉ characters hold 256 bits
+	checkChars   = 6  // enough for a CRC-32, because 62^6 > 2^32
 	redactedText = "[redacted]"
 )
 
@@ -44,7 +45,7 @@ type Token struct {
 	text string
 }
 
-// NewToken makes a token from the system's random source.
+// NewToken generates a token from the system's random source.
 func NewToken(kind TokenKind) Token {
 	var seed [seedBytes]byte
 	rand.Read(seed[:]) // never returns an error: crypto/rand crashes the program instead
@@ -55,9 +56,9 @@ func NewToken(kind TokenKind) Token {
 // seedBytes is the minimum length of a token's seed.
 const seedBytes = 32
 
-// DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed gives the
-// same token, so a retried request gets the same response although the cluster stores only the
-// hash. Anyone who knows the seed can compute the token.
+// DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed always gives
+// the same token. This lets the cluster return the same token to a retried request, although it
+// stores only the token's hash. Anyone who knows the seed can compute the token.
 func DeriveToken(kind TokenKind, seed []byte) Token {
 	if len(seed) < seedBytes {
 		panic("auth: a token needs a seed of 32 bytes") // a shorter seed could be guessed
@@ -65,15 +66,15 @@ func DeriveToken(kind TokenKind, seed []byte) Token {
 	var b strings.Builder
 	b.WriteString(string(kind))
 	for block := 0; b.Len() < len(kind)+randomChars; block++ {
-		// HKDF (RFC 5869). The first block yields enough characters, except with probability
-		// 10^-50.
+		// Expand the seed with HKDF (RFC 5869). One block almost always yields enough characters:
+		// the chance that the loop repeats is 10^-50.
 		stream, err := hkdf.Key(sha256.New, seed, nil, fmt.Sprintf("hizo/token-text/v1/%s/%d", kind, block), 128)
 		if err != nil {
 			panic(fmt.Sprintf("auth: hkdf: %v", err)) // HKDF fails only for more than 255 blocks of output
 		}
 		for _, c := range stream {
-			// 248 is the largest multiple of 62 in a byte. Larger bytes are skipped, so that all
-			// characters are equally likely.
+			// Skip bytes of 248 and above, so that all 62 characters are equally likely. 248 is the
+			// largest multiple of 62 that fits in a byte.
 			if c < 248 && b.Len() < len(kind)+randomChars {
 				b.WriteByte(alphabet[c%62])
 			}
@@ -84,14 +85,14 @@ func DeriveToken(kind TokenKind, seed []byte) Token {
 	return Token{kind: kind, text: body + checksum(body)}
 }
 
-// ParseToken reads the text of a token of this kind.
+// ParseToken parses text as a token of the given kind.
 func ParseToken(kind TokenKind, text string) (Token, error) {
 	body, ok := strings.CutPrefix(text, string(kind))
 	if !ok || len(body) != randomChars+checkChars {
 		return Token{}, ErrMalformedToken
 	}
 	for i := range len(body) {
-		if c := body[i]; (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') { // not a base-62 character
+		if c := body[i]; (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') {
 			return Token{}, ErrMalformedToken
 		}
 	}
@@ -111,18 +112,19 @@ func checksum(body string) string {
 	return string(out[:])
 }
 
-// Hash returns what the cluster stores instead of the token. A token has 256 random bits, so a
-// plain hash is enough. The hash includes the kind.
+// Hash returns the value that the cluster stores instead of the token. A token has 256 random bits,
+// so the hash needs no salt or key stretching. The hash also covers the token's kind.
 func (t Token) Hash() [sha256.Size]byte { return hashText("hizo/token/v1", t.text) }
 
-// ID names the token in lists and in the audit log: the first 8 bytes of its hash, in hex.
+// ID returns the token's public identifier for lists and the audit log: the first 8 bytes of its
+// hash, in hex.
 func (t Token) ID() string { return TokenID(t.Hash()) }
 
 // TokenID is the ID of the token with this hash.
 func TokenID(hash [sha256.Size]byte) string { return hex.EncodeToString(hash[:8]) }
 
 func hashText(domain, text string) [sha256.Size]byte {
-	// unambiguous, because no domain separator contains a zero byte
+	// The zero byte separates the two parts unambiguously, because no domain string contains one.
 	return sha256.Sum256([]byte(domain + "\x00" + text))
 }
 

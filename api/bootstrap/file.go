@@ -1,6 +1,7 @@
 // Package bootstrap reads and writes the file that authorizes `hizo cluster init`. An uninitialized
-// node writes it into its data directory. Anyone who can read the file can initialize the cluster.
-// The file also pins the node's key, so an attacker cannot intercept the call.
+// node writes the file into its data directory. Anyone who can read the file can initialize the
+// cluster. The file also pins the node's TLS public key, so an attacker cannot intercept the
+// initialization request.
 package bootstrap
 
 import (
@@ -23,16 +24,16 @@ const maxSize = 4 << 10
 // ErrPermissions means that users other than the owner can read the file.
 var ErrPermissions = errors.New("readable by others than its owner; chmod 600 it, and if others may have read it, restart the node for a new one")
 
-// File is the content of the file: JSON, with mode 0600. It is of no use after the cluster was
-// initialized.
+// File is the content of the bootstrap file, which is stored as JSON with mode 0600. The file is no
+// longer needed once the cluster is initialized.
 type File struct {
 	Node      string `json:"node"`
-	Address   string `json:"address"`    // the node's client address, as HOST:PORT
-	KeySHA256 string `json:"key_sha256"` // SHA-256 in hex of the public key (PKIX) in the node's TLS certificate
+	Address   string `json:"address"`    // address of the node's client API, as HOST:PORT
+	KeySHA256 string `json:"key_sha256"` // hex SHA-256 of the node's TLS public key (PKIX encoding)
 	Token     string `json:"token"`
 }
 
-// String keeps the token out of logs.
+// String describes the file without its token, so that the token is never logged.
 func (f File) String() string {
 	return fmt.Sprintf("bootstrap file of node %s at %s", f.Node, f.Address)
 }
@@ -47,7 +48,7 @@ func NewToken() string {
 	return "hizob_" + base64.RawURLEncoding.EncodeToString(b)
 }
 
-// Pin decodes KeySHA256.
+// Pin returns the hash of the node's TLS public key, decoded from KeySHA256.
 func (f File) Pin() (pin [32]byte, err error) {
 	b, err := hex.DecodeString(f.KeySHA256)
 	if err != nil || len(b) != len(pin) {

@@ -10,13 +10,13 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Each watch ranks the nodes in its own random order (Client.ranked). After a failover, it returns
-// to its preferred node once that is ready again. Otherwise, a rolling restart would leave all
-// watches on the nodes that restarted first. A watch resumes from its cursor, so it misses nothing
-// when it moves.
+// Each watch ranks the nodes in its own random order (see Client.ranked) and prefers the first. If
+// that node fails, the watch moves to another node, and moves back once the preferred node is ready
+// again. If watches did not move back, a rolling restart would leave them all on the nodes that
+// restarted first. A watch resumes from its cursor, so it misses nothing when it moves.
 
-// affinity holds the preferred order of nodes for a call that any node can serve, and the node that
-// it uses now.
+// affinity holds a call's order of preference among the nodes, and the node that the call currently
+// uses. It is only for calls that any node can serve.
 type affinity struct {
 	seed uint64
 	mu   sync.Mutex
@@ -50,12 +50,13 @@ func affinityOf(ctx context.Context) *affinity {
 	return newAffinity()
 }
 
-// errPreferredNodeReady ends a stream because its watch goes back to a preferred node.
+// errPreferredNodeReady is the cause with which a watch cancels its stream in order to move back to
+// a preferred node.
 var errPreferredNodeReady = errors.New("a node that this watch prefers is ready again")
 
-// awaitPreferredNode polls the nodes that rank above the current node in p, and calls the leave
-// function when one is ready. The interval is jittered, so that a restarted node does not get all
-// watches at once.
+// awaitPreferredNode polls the nodes that the watch prefers to its current node, and calls the
+// leave function when one of them is ready. The polling interval is jittered, so that the watches
+// do not all return to a restarted node at once.
 func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave context.CancelCauseFunc) {
 	for {
 		timer := time.NewTimer(c.cfg.ReturnEvery/2 + rand.N(c.cfg.ReturnEvery))
@@ -79,7 +80,7 @@ func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave cont
 	}
 }
 
-// preferred returns the nodes that rank above the current node in p.
+// preferred returns the nodes that p prefers to the node that it currently uses.
 func (c *Client) preferred(p *affinity) []string {
 	at := p.where()
 	if at == "" {

@@ -22,9 +22,10 @@ import (
 // 36-character text form.
 func NewRequestID() string { return uuid.Must(uuid.NewV7()).String() }
 
-// WithRequestID makes calls with the returned context use id, a result of NewRequestID or an
-// UnknownOutcomeError.RequestID, instead of a new ID. Use it to retry a mutation whose outcome is
-// unknown: within 24 hours, the cluster applies it at most once. Use one ID for only one request.
+// WithRequestID returns a context whose calls use the given request ID instead of a new one. The ID
+// comes from NewRequestID or from UnknownOutcomeError.RequestID. Use it to retry a mutation whose
+// outcome is unknown: within 24 hours, the cluster applies the mutation at most once. Never use the
+// same ID for different requests.
 func WithRequestID(ctx context.Context, id string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, id)
 }
@@ -42,7 +43,8 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	searchStart := time.Now()
 	for {
 		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
-			// a long-running call may take hours, but its search for the leader has a time limit
+			// A long-running call may take hours, but finding the leader must not take longer than
+			// Config.Timeout.
 			return k.giveUpError(context.DeadlineExceeded)
 		}
 		if err := k.next(ctx); err != nil {
@@ -70,8 +72,8 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	}
 }
 
-// attemptTimeout returns the time limit of one attempt. A busy node may need many seconds to hash a
-// password, and every retry starts the hash again, so such calls get more time.
+// attemptTimeout returns the time limit of one attempt. Calls that hash a password get more time,
+// because a busy node may need many seconds for the hash, and every retry starts it again.
 func (c *Client) attemptTimeout(method string) time.Duration {
 	switch method {
 	case hizov1.AuthService_Login_FullMethodName, hizov1.AuthService_Enroll_FullMethodName,
@@ -81,8 +83,8 @@ func (c *Client) attemptTimeout(method string) time.Duration {
 	return c.cfg.AttemptTimeout
 }
 
-// attempt sends the request to one node. It reports the request as not sent only if it cannot have
-// reached the node.
+// attempt sends the request to one node. It returns sent == false only if the request certainly did
+// not reach the node.
 func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []grpc.CallOption) (sent bool, err error) {
 	var giveUp context.CancelCauseFunc
 	if !sentOnce(k.method) {
@@ -121,14 +123,14 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	return true, err
 }
 
-// notice passes the cluster's notice for the user, if any, to Config.Notice.
+// notice calls Config.Notice if the response header contains a message for the user.
 func (c *Client) notice(header metadata.MD) {
 	if text := header.Get(hizov1.MetaNotice); len(text) > 0 && c.cfg.Notice != nil {
 		c.cfg.Notice(text[0])
 	}
 }
 
-// call is the state of one call during all its attempts.
+// call holds the state of one RPC across all its attempts.
 type call struct {
 	c         *Client
 	method    string
@@ -136,29 +138,30 @@ type call struct {
 	started   time.Time
 	attempts  int
 	current   string // address of the current attempt; the connect method may change it
-	reached   bool   // a node has responded, or may have received the request
-	unknown   bool   // an earlier attempt may have applied the mutation
+	reached   bool   // true once any node has responded or may have received the request
+	unknown   bool   // true if an earlier attempt may have changed the cluster's state
 	last      error
-	notLeader *Error // the last NOT_LEADER response, while no leader has been found
+	notLeader *Error // the last NOT_LEADER response; reported if no leader is found
 
-	affinity  *affinity // node preference if any node can serve the call; nil if only the leader can
+	affinity  *affinity // preferred order of nodes; nil if only the leader can serve the call
 	hint      string    // leader address from the last response
-	found     string    // address at which monitorAttempt found the leader
-	selfNamed bool      // a node has named itself as the leader since the last backoff
-	responded bool      // a node has responded since the last backoff
-	// names of nodes that were unreachable or broke the connection; may include the leader
+	found     string    // address of a newly discovered leader, which is tried next
+	selfNamed bool      // true if a node has redirected the call to itself since the last backoff
+	responded bool      // true if any node has responded since the last backoff
+	// gone lists the nodes that were unreachable or broke the connection. It may include the
+	// leader.
 	gone  []string
 	tried map[string]bool // addresses tried since the last backoff
 	round int             // number of backoffs so far
 	wait  time.Duration   // retry delay that the server requested
-	// refused holds the errors of nodes that would return the same error again.
-	refused     map[string]*Error
-	unreachable map[string]*ConnectError // nodes that were unreachable at the last attempt
+	// rejected holds, by node address, the errors that a retry at the same node would only repeat.
+	rejected    map[string]*Error
+	unreachable map[string]*ConnectError // connection errors, by node address
 }
 
 func (c *Client) newCall(ctx context.Context, method string) *call {
 	k := &call{
-		c: c, method: method, started: time.Now(), tried: map[string]bool{}, refused: map[string]*Error{},
+		c: c, method: method, started: time.Now(), tried: map[string]bool{}, rejected: map[string]*Error{},
 		unreachable: map[string]*ConnectError{},
 	}
 	if md, ok := metadata.FromOutgoingContext(ctx); ok {
@@ -218,7 +221,8 @@ func (k *call) next(ctx context.Context) error {
 		if len(k.gone) > 0 {
 			k.c.refresh(true)
 			if !k.responded {
-				// wait for DNS, because all known addresses may be stale
+				// No node responded, so the nodes may have new IP addresses. Wait for the DNS
+				// lookups.
 				k.c.awaitLookups(ctx, func() bool { return false })
 			}
 		}
@@ -238,18 +242,18 @@ func (k *call) next(ctx context.Context) error {
 	return nil
 }
 
-// isOnlyReachable reports whether addr is the only reachable address, as behind a load balancer or
-// a firewall. A new connection to it may then reach the leader: the load balancer may choose
-// another node, or the node may forward the connection.
+// isOnlyReachable reports whether addr is the only address that the client can reach, as is the
+// case behind a load balancer or a firewall. Reconnecting to that address may then lead to the
+// leader: the load balancer may choose another node, or the node may forward the connection.
 func (k *call) isOnlyReachable(addr string) bool {
 	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool {
 		return a != addr && !k.c.suspended(a)
 	})
 }
 
-// choose returns an address that has not been tried since the last backoff, or "". The order of
-// preference is: a leader that was just found or named, the last known leader, other nodes, and
-// nodes that failed recently.
+// choose returns an address that has not been tried since the last backoff, or "" if there is none.
+// It prefers, in this order: a leader that was just discovered or named in a response, the last
+// known leader, other nodes, and nodes that failed recently.
 func (k *call) choose() string {
 	if k.found != "" {
 		return k.found
@@ -295,8 +299,8 @@ func (k *call) backOff(ctx context.Context) error {
 	}
 }
 
-// handleFailure handles the error of an attempt. It returns the error of the call, or nil if there
-// should be another attempt.
+// handleFailure handles a failed attempt. It returns nil if the call should be retried, and
+// otherwise the error to return to the caller.
 func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	addr := k.current
 	if !sent {
@@ -306,7 +310,7 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	e := fromStatus(err, addr)
 	k.last = e
 	v := classifyError(e)
-	delete(k.refused, addr)
+	delete(k.rejected, addr)
 	delete(k.unreachable, addr)
 	// the caller canceled the call, so the node is not at fault
 	if v == ambiguous && errors.Is(ctx.Err(), context.Canceled) {
@@ -340,18 +344,18 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		wait := e.retryAfter()
 		_, queued := k.loginQueueWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
-			return k.finalError(e) // return the error instead of blocking for a long retry delay
+			return k.finalError(e) // the server's retry delay is too long to wait for
 		}
 		k.wait, k.notLeader = max(k.wait, wait), nil
-		// Skip the other nodes until after the backoff, because they would redirect to this node
-		// again.
+		// Mark all nodes as tried, so that the call backs off next. The other nodes would only
+		// redirect to this node again.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}
 	case nodeUnusable:
 		k.c.forgetLeader(addr)
-		k.refused[addr] = e
-		if k.allRefused() && !k.mayUnseal(e) {
+		k.rejected[addr] = e
+		if k.allRejected() && !k.mayUnseal(e) {
 			return k.finalError(e)
 		}
 	case ambiguous:
@@ -362,8 +366,9 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	return nil
 }
 
-// loginQueueWait returns the retry delay that e requests, and whether e is a rate limit error for a
-// passwordless login. Such logins wait and retry; see Config.LoginQueue.
+// loginQueueWait returns the retry delay that the server requested in e. The boolean is true if e
+// is a rate limit error and the call is a login that uses no password, such as a workload login.
+// Such logins wait and retry; see Config.LoginQueue.
 func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
 	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) &&
 		k.method != hizov1.AuthService_Login_FullMethodName
@@ -395,12 +400,12 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 		delete(k.unreachable, addr)
 	}
 	if ce.failedVerification() {
-		k.refused[addr] = &Error{
+		k.rejected[addr] = &Error{
 			Reason: ReasonUnreachable, Code: codes.Unavailable, Node: addr, cause: ce,
 			Message: fmt.Sprintf("%v: check that --cacert is the CA of this cluster and that the address is right", ce),
 		}
-		if k.allRefused() {
-			return k.finalError(k.refused[addr])
+		if k.allRejected() {
+			return k.finalError(k.rejected[addr])
 		}
 	}
 	if !k.reached && time.Since(k.started) > k.c.cfg.Patience {
@@ -410,20 +415,21 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 	return nil
 }
 
-// mayUnseal reports whether the nodes may still unseal each other. After a cold start, all nodes
-// are sealed for a moment.
+// mayUnseal reports whether e is a SEALED error that may go away if the call waits. After the whole
+// cluster restarts, all nodes are sealed for a moment, until they have exchanged their key shares.
 func (k *call) mayUnseal(e *Error) bool {
 	return e.Reason == hizov1.ReasonSealed && e.Metadata[hizov1.InfoSealedBy] != hizov1.SealedByCommand &&
 		time.Since(k.started) < k.c.cfg.Patience
 }
 
-// followLeaderHint makes the leader that a response named the next node to try.
+// followLeaderHint takes the leader address from a response, and makes it the next address to try.
 func (k *call) followLeaderHint(text string) {
 	if parseName(text) == nil || !k.c.learnAddress(text) {
 		return
 	}
 	k.hint = text
-	if slices.Contains(k.c.addresses(text), k.current) && !k.selfNamed { // the node has named itself: it became the leader after it rejected the call
+	// If the node redirected the call to itself, it has just won an election. Retry it once.
+	if slices.Contains(k.c.addresses(text), k.current) && !k.selfNamed {
 		k.selfNamed, k.found = true, k.current
 		return
 	}
@@ -432,11 +438,11 @@ func (k *call) followLeaderHint(text string) {
 	}
 }
 
-// maxGone bounds the number of unreachable nodes that a request reports.
+// maxGone limits how many unreachable nodes the client lists in a request to the server.
 const maxGone = 8
 
-// markGone records that a node refused or broke a connection. Later attempts report this, because
-// the other nodes may still take that node for the leader.
+// markGone records that a node refused or broke a connection. Later attempts send the list of such
+// nodes to the server, because the server may not have noticed yet that its leader is down.
 func (k *call) markGone(name string) {
 	if !slices.Contains(k.gone, name) && len(k.gone) < maxGone {
 		k.gone = append(k.gone, name)
@@ -452,10 +458,11 @@ func (k *call) markResponsive(addr string) {
 	})
 }
 
-// allRefused reports whether each node is either unreachable or would return the same error again.
-func (k *call) allRefused() bool {
+// allRejected reports whether no node is left to try: each is unreachable, or has returned an error
+// that a retry would only repeat.
+func (k *call) allRejected() bool {
 	for _, a := range k.candidates() {
-		if k.refused[a] == nil && k.unreachable[a] == nil {
+		if k.rejected[a] == nil && k.unreachable[a] == nil {
 			return false
 		}
 	}

@@ -13,8 +13,8 @@ const stagger = 200 * time.Millisecond
 
 // connect returns a connection to the chosen address, or to another address that connects first
 // (Happy Eyeballs, RFC 8305, section 5). This avoids waiting for a powered-off machine, which drops
-// packets silently. A distant node is slow too, so slower dials continue in the background, and the
-// call uses such a connection later if its node is the leader.
+// packets silently. The slower dials continue in the background, because their nodes may just be
+// far away. If such a node turns out to be the leader, the call uses its connection later.
 //
 // connect sets k.current to the address that the returned connection or error belongs to.
 func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
@@ -67,7 +67,9 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			return nil, first.connectError(errSlow)
 		case <-next.C:
 			addr := k.choose()
-			if addr == "" && k.responded { // the nodes that responded earlier may know a new leader by now
+			// No other address is left to dial. Stop waiting, so that the call goes back to the
+			// nodes that did respond. They may know a new leader by now.
+			if addr == "" && k.responded {
 				return nil, &ConnectError{Addr: k.current, Err: errSlow}
 			}
 			if addr == "" {
@@ -84,7 +86,8 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 	}
 }
 
-// noteNewLeader records the new leader if monitorAttempt canceled the attempt because it found one.
+// noteNewLeader checks whether monitorAttempt canceled the attempt because it found a new leader.
+// If so, it stores that leader's address in k.found.
 func (k *call) noteNewLeader(ctx context.Context) {
 	if moved, ok := errors.AsType[*movedError](context.Cause(ctx)); ok {
 		k.found = moved.to

@@ -10,8 +10,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// finalError returns e, which tells the caller that nothing changed. If an earlier attempt may have
-// applied the mutation, it returns an unknown outcome instead.
+// finalError returns the error for a call whose last response is e. Normally it returns e itself,
+// which tells the caller that nothing changed. If an earlier attempt may have changed the cluster's
+// state, it returns an *UnknownOutcomeError.
 func (k *call) finalError(e *Error) error {
 	if k.unknown && isMutation(k.method) {
 		return k.giveUpError(e)
@@ -51,9 +52,10 @@ func (k *call) giveUpError(cause error) error {
 			if barrier != nil {
 				e = barrier
 			}
-			for _, refusal := range k.refused {
-				if refusal.Reason == hizov1.ReasonSealed { // report the root cause: the leader is sealed
-					e = refusal
+			for _, rejection := range k.rejected {
+				// a sealed node is the likely cause, so report that instead
+				if rejection.Reason == hizov1.ReasonSealed {
+					e = rejection
 				}
 			}
 		}
@@ -79,8 +81,8 @@ func (k *call) leaderUnreachableError() *Error {
 	}
 	leader := k.notLeader.Metadata[hizov1.InfoLeaderAddr]
 	for _, addr := range k.c.addresses(leader) {
-		if refusal := k.refused[addr]; refusal != nil {
-			return refusal
+		if rejection := k.rejected[addr]; rejection != nil {
+			return rejection
 		}
 		if why := k.unreachable[addr]; why != nil {
 			e := *k.notLeader

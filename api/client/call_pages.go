@@ -8,12 +8,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Invoke implements grpc.ClientConnInterface. It retries as the package comment describes, and
-// fetches all pages if the request asks for a whole list. All unary methods of the stubs use it.
+// Invoke implements grpc.ClientConnInterface, so all unary methods of the generated stubs call it.
+// It retries as the package comment describes. If the request asks for a whole list, it fetches all
+// pages.
 //
-// It returns an *UnknownOutcomeError if a mutation may have been applied, and an *Error if the
-// cluster rejected the call, was unreachable or timed out. Local failures are returned as they are,
-// such as ErrNoToken or the use of a closed client.
+// It returns an *UnknownOutcomeError if a mutation may have been applied. It returns an *Error if
+// the cluster rejected the call, was unreachable or timed out. Local errors, such as ErrNoToken,
+// are returned unchanged.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	request, ok := args.(listRequest)
 	all, paged := reply.(listResponse)

@@ -21,31 +21,33 @@ import (
 
 // Concurrent calls that hang at the same node share one search for the new leader.
 func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
-	ca := newAuthority(t)
-	const calls = 32
-	var asked atomic.Int64
-	next := newNode(t, ca, ok)
-	next.health = func(service string) bool {
-		asked.Add(1)
-		time.Sleep(50 * time.Millisecond) // a slow probe, so that the other calls join the same search
-		return service == hizov1.HealthLeader
-	}
-	hanging := newNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
-	}, hanging, next)
-	var wg sync.WaitGroup
-	for range calls {
-		wg.Go(func() {
-			if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
-	if n := asked.Load(); n > calls/2 {
-		t.Errorf("%d calls asked %d times who leads", calls, n)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		const calls = 32
+		var asked atomic.Int64
+		next := newVirtualNode(t, ca, ok)
+		next.health = func(service string) bool {
+			asked.Add(1)
+			time.Sleep(50 * time.Millisecond) // a slow probe, so that the other calls join the same search
+			return service == hizov1.HealthLeader
+		}
+		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
+		}, hanging, next)
+		var wg sync.WaitGroup
+		for range calls {
+			wg.Go(func() {
+				if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		if n := asked.Load(); n > calls/2 {
+			t.Errorf("%d calls asked %d times who leads", calls, n)
+		}
+	})
 }
 
 // A request that gRPC can't encode is the caller's error. It is not retried, and no node is
@@ -128,7 +130,8 @@ func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	}
 }
 
-// With a slow HSM, a handshake can outlast AttemptTimeout. It continues across attempts.
+// With a slow HSM, a TLS handshake can take longer than AttemptTimeout. The handshake keeps running
+// across attempts.
 func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -216,9 +219,7 @@ func TestStreamThatRespondedIsLeftAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		before := asked.Load()
-		for end := time.Now().Add(500 * time.Millisecond); asked.Load() <= before+2 && time.Now().Before(end); {
-			time.Sleep(5 * time.Millisecond)
-		}
+		time.Sleep(500 * time.Millisecond) // virtual time
 		if n := asked.Load() - before; n > 2 {
 			t.Errorf("another node was asked %d times more", n)
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// health tracks the backoff of an address that has failed. Suspended addresses are still used, but
-// last.
+// health tracks the recent failures of an address. After a failure, the address is suspended for a
+// while, which means that it is tried only after all others.
 type health struct {
 	fails int
 	until time.Time
@@ -27,7 +27,8 @@ const (
 	maxSuspension = 10 * time.Second
 )
 
-// suspend notes that a node could not be reached, did not respond, or is stopping.
+// suspend makes the client try addr last for a while. It is called when a node is unreachable, does
+// not respond, or is shutting down.
 func (c *Client) suspend(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,15 +55,16 @@ func (c *Client) suspended(addr string) bool {
 	return h != nil && time.Now().Before(h.until)
 }
 
-// markHealthy lifts the suspension of a node that has responded.
+// markHealthy clears the recorded failures of a node that has responded, so that it is no longer
+// tried last.
 func (c *Client) markHealthy(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.health, addr)
 }
 
-// candidates returns all known addresses: the leader first, then the others in the order of the
-// names, and suspended ones last.
+// candidates returns all known addresses in the order in which to try them: the leader first, then
+// the others in the order of c.names, and suspended addresses last.
 func (c *Client) candidates() []string {
 	return c.order(func(a, b string) int {
 		switch c.leader {
@@ -86,7 +88,7 @@ func weight(seed uint64, addr string) uint64 {
 	h := fnv.New64a()
 	_ = binary.Write(h, binary.BigEndian, seed)
 	_, _ = h.Write([]byte(addr))
-	x := h.Sum64() // the last bytes hardly change the high bits of FNV, so mix all bits (splitmix64)
+	x := h.Sum64() // FNV's high bits barely depend on the last input bytes, so mix all bits with splitmix64
 	x ^= x >> 30
 	x *= 0xbf58476d1ce4e5b9
 	x ^= x >> 27
@@ -101,7 +103,7 @@ func (c *Client) order(compare func(a, b string) int) []string {
 	some := c.anyAddress()
 	for _, n := range c.names {
 		if some && n.looking && len(n.addrs) == 0 {
-			continue // the name is still being resolved; use the other names meanwhile
+			continue // skip a DNS name whose first lookup is still running
 		}
 		for _, a := range n.addrsOf() {
 			if !slices.Contains(out, a) {
@@ -137,14 +139,15 @@ func (c *Client) forgetLeader(addr string) {
 	}
 }
 
-// movedError ends an attempt because another node is the leader.
+// movedError is the cause with which an attempt is canceled when another node has become the
+// leader.
 type movedError struct{ to string }
 
 func (e *movedError) Error() string { return e.to + " is the leader now" }
 
-// monitorAttempt searches for another leader while an attempt is slow, and cancels the attempt if
-// it finds one. This is needed because a hanging node keeps its connections open after the others
-// have elected a new leader. monitorAttempt returns when ctx is done.
+// monitorAttempt searches for a new leader once an attempt has become slow, and cancels the attempt
+// if it finds one. A leader that hangs keeps its connections open, so the attempt would otherwise
+// keep waiting after the other nodes have elected a new leader. The search stops when ctx is done.
 func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
 	return time.AfterFunc(c.cfg.SuspectAfter, func() {
 		pause := time.NewTicker(c.cfg.SuspectAfter)
@@ -162,13 +165,15 @@ func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.Can
 	})
 }
 
-// leaderSearch is one search for the leader. All calls that wait for the same node share it.
+// leaderSearch is a search for a new leader. All calls that are waiting for the same slow node
+// share one search.
 type leaderSearch struct {
 	done   chan struct{}
 	leader string // address of the leader; empty if no probed node is the leader
 }
 
-// findOtherLeader returns the address of the leader if the leader is a node other than n, or "".
+// findOtherLeader returns the leader's address if the leader is a node other than n. Otherwise it
+// returns "".
 func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	if c.pinned {
 		return ""
@@ -195,9 +200,8 @@ func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	}
 }
 
-// probeForLeader asks all nodes except n whether they are the leader. Followers may forward
-// connections to the leader, so a response may come from n through another address. Such a response
-// is ignored.
+// probeForLeader asks all nodes except n whether they are the leader. A follower may forward the
+// connection to n if it still considers n the leader, so responses that come from n are ignored.
 func (c *Client) probeForLeader(n *conn) string {
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.SuspectAfter)
 	defer cancel()

@@ -72,7 +72,7 @@ func TestHintsAreBounded(t *testing.T) {
 	c := clientOf(t, "10.0.0.1:1")
 	for i := range 100 {
 		if !c.learnAddress(fmt.Sprintf("10.1.0.%d:1", i)) {
-			t.Fatal("a hint was refused")
+			t.Fatal("a hint was rejected")
 		}
 	}
 	if got := c.candidates(); len(got) != maxLearned+1 || got[0] != "10.0.0.1:1" || got[maxLearned] != "10.1.0.99:1" {

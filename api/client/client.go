@@ -28,7 +28,7 @@ const (
 // Config configures a Client. Addrs is required, and so is either CA or PinnedKey. A duration of
 // zero or less selects its default.
 type Config struct {
-	// Addrs are client addresses (HOST:PORT) of one or more nodes. A DNS name may resolve to
+	// Addrs are the API addresses (HOST:PORT) of one or more nodes. A DNS name may resolve to
 	// several nodes, so one name for the whole cluster is enough.
 	Addrs []string
 	// CA holds the cluster's CA certificates in PEM (RFC 7468).
@@ -36,12 +36,13 @@ type Config struct {
 	// PinnedKey is the SHA-256 of the server's DER SubjectPublicKeyInfo (RFC 5280,
 	// section 4.1.2.7). It is for initializing a cluster that has no CA yet, and overrides CA.
 	PinnedKey *[32]byte
-	// Clock returns the time at which the nodes' certificates must be valid. Default: time.Now.
+	// Clock returns the current time, for verifying the nodes' certificates. Default: time.Now.
 	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
-	// Pipeline (VAULT/NAME) is the pipeline that the caller runs. A user needs it for injections,
-	// leases and consumers.
+	// Pipeline is the job definition (VAULT/NAME) that the caller runs. A caller that is logged in
+	// as a user must set it to receive secret values for a job, obtain leases or register
+	// consumers. A workload does not need to set it.
 	Pipeline string
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.
 	Certificate Certificate
@@ -54,26 +55,27 @@ type Config struct {
 	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
 	// one of them is the leader.
 	SuspectAfter time.Duration
-	// Patience is how long to keep trying while no node can be reached, or while all are sealed and
-	// may unseal each other.
+	// Patience is how long a call keeps retrying while no node is reachable. It also applies while
+	// all nodes are sealed after a restart and may still unseal automatically.
 	Patience time.Duration
-	// BackoffBase and BackoffMax bound the pauses between rounds over all addresses.
+	// BackoffBase and BackoffMax bound the pause that a call takes each time it has tried all
+	// addresses without success.
 	BackoffBase, BackoffMax time.Duration
-	// LoginQueue is the total time for which a rate-limited login without a password may keep
-	// retrying, even beyond Timeout. It does not extend the deadline of a context. Default: no
-	// extension.
+	// LoginQueue is how long a rate-limited login may keep retrying, even beyond Timeout. It
+	// applies only to logins without a password, and never extends the deadline of a context. By
+	// default, logins get no extra time.
 	LoginQueue time.Duration
-	// Notice receives the cluster's notices for the owner of the token. The same text comes with
-	// every response.
+	// Notice is called with any message from the cluster that should be shown to the user. The
+	// cluster repeats the same message with every response.
 	Notice func(text string)
-	// Sending is called with the full name of the method just before a request goes to a node.
-	// Streams, which only read, are left out.
+	// Sending is called with the full method name just before a request is sent to a node. It is
+	// not called for streams, which never change state.
 	Sending func(method string)
 	// Logger gets one line for each attempt that is retried. Default: nothing is logged.
 	Logger *slog.Logger
-	// UserAgent is the name of the program, for the server.
+	// UserAgent is the program name that the client reports to the server.
 	UserAgent string
-	// Dial replaces the TCP dialer. It gets DNS names unresolved, unless Resolve is set, too.
+	// Dial replaces the TCP dialer. It receives unresolved DNS names, unless Resolve is also set.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Resolve replaces the system's resolver. It returns IP addresses.
 	Resolve func(ctx context.Context, host string) ([]string, error)
@@ -87,26 +89,27 @@ type Config struct {
 // Client is a connection to a cluster that finds the leader and retries failed calls. It is safe
 // for concurrent use. The methods of its service stubs return the errors of Invoke and NewStream.
 type Client struct {
-	pinned bool // the client uses only one node; see Client.Node
+	pinned bool // true if the client talks to one fixed node and does not look for the leader
 	cfg    Config
 	tls    *tls.Config
 
-	mu             sync.Mutex
-	names          []*name                  // configured addresses, followed by addresses learned from responses
-	lookedUp       chan struct{}            // closed and replaced whenever a DNS lookup finishes
-	conns          map[string]*conn         // connections by address; additional connections have the key ADDRESS#NUMBER
+	mu       sync.Mutex
+	names    []*name       // configured addresses, followed by addresses learned from responses
+	lookedUp chan struct{} // closed and replaced whenever a DNS lookup finishes
+	// by address; further connections to the same address have the key ADDRESS#NUMBER
+	conns          map[string]*conn
 	dropped        map[*conn]struct{}       // connections that were removed from conns but are still in use
 	health         map[string]*health       // backoff state of addresses that failed recently
 	leader         string                   // address at which the last call succeeded
 	leaderSearches map[string]*leaderSearch // running leader searches, by the address of the slow node
-	sparesOpened   time.Time                // when openSpareConns last ran
+	sparesOpened   time.Time                // when spare connections to followers were last opened
 	closed         bool
 }
 
 // New returns a client, which connects on its first call. The caller closes it.
 //
-// It returns an *AddressError for an address that is not HOST:PORT, and an error if cfg has no
-// address, or has neither a PinnedKey nor a CA with a valid PEM certificate.
+// It returns an *AddressError for an address that is not HOST:PORT. It also fails if cfg has no
+// address, or has neither a PinnedKey nor a valid PEM certificate in CA.
 func New(cfg Config) (*Client, error) {
 	if len(cfg.Addrs) == 0 {
 		return nil, errors.New("no address of a node is known: give at least one as HOST:PORT")
@@ -154,7 +157,7 @@ func orDefault(d, otherwise time.Duration) time.Duration {
 }
 
 // Close closes all connections, so that running and later calls fail. It returns the joined errors
-// of closing them, and nil on later calls.
+// from closing the connections. Calling Close again returns nil.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -239,8 +242,9 @@ func (c *Client) Audit() hizov1.AuditServiceClient { return hizov1.NewAuditServi
 // Leases returns the stub of the service for leases.
 func (c *Client) Leases() hizov1.LeaseServiceClient { return hizov1.NewLeaseServiceClient(c) }
 
-// Upstreams returns the stub of the service for upstreams. Brokers use package upstreams.
+// Upstreams returns the stub of the service that manages upstreams: servers that jobs reach through
+// a credential proxy (broker). The brokers themselves use package upstreams.
 func (c *Client) Upstreams() hizov1.UpstreamServiceClient { return hizov1.NewUpstreamServiceClient(c) }
 
-// Cluster returns the stub of the service for nodes.
+// Cluster returns the stub of the service that manages the cluster and its nodes.
 func (c *Client) Cluster() hizov1.ClusterServiceClient { return hizov1.NewClusterServiceClient(c) }

@@ -92,15 +92,15 @@ func TestRetriesUnderOneRequestID(t *testing.T) {
 	unavailable := status.Error(codes.Unavailable, "connection lost")
 	for name, first := range map[string]error{
 		"unavailable":     unavailable,
-		"unknown outcome": refusal(codes.Unknown, hizov1.ReasonUnknownOutcome, nil),
-		"superseded":      refusal(codes.Unavailable, hizov1.ReasonSuperseded, nil),
-		"clock skew":      refusal(codes.Unavailable, hizov1.ReasonClockSkew, nil),
-		"overloaded":      refusal(codes.ResourceExhausted, hizov1.ReasonOverloaded, nil),
-		"shutting down":   refusal(codes.Unavailable, hizov1.ReasonShutdown, nil),
+		"unknown outcome": rejection(codes.Unknown, hizov1.ReasonUnknownOutcome, nil),
+		"superseded":      rejection(codes.Unavailable, hizov1.ReasonSuperseded, nil),
+		"clock skew":      rejection(codes.Unavailable, hizov1.ReasonClockSkew, nil),
+		"overloaded":      rejection(codes.ResourceExhausted, hizov1.ReasonOverloaded, nil),
+		"shutting down":   rejection(codes.Unavailable, hizov1.ReasonShutdown, nil),
 		"no leader known": notLeader(""),
 		"nonsense hint":   notLeader("nowhere"),
 		"hint to itself":  nil, // this case is filled in below
-		"rate, short wait": refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited,
+		"rate, short wait": rejection(codes.ResourceExhausted, hizov1.ReasonRateLimited,
 			map[string]string{hizov1.InfoRetryAfter: "2"}),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -135,7 +135,7 @@ func TestFinalErrorsAreNotRetried(t *testing.T) {
 	} {
 		ca := newAuthority(t)
 		n := newNode(t, ca, func(context.Context, int) error {
-			return refusal(code, reason, map[string]string{hizov1.InfoCurrentVersion: "3"})
+			return rejection(code, reason, map[string]string{hizov1.InfoCurrentVersion: "3"})
 		})
 		c := newClient(t, ca, nil, n)
 		_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{})
@@ -154,7 +154,7 @@ func TestFinalErrorsAreNotRetried(t *testing.T) {
 func TestLongRateLimitIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error {
-		return refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited,
+		return rejection(codes.ResourceExhausted, hizov1.ReasonRateLimited,
 			map[string]string{hizov1.InfoRetryAfter: "60000"})
 	})
 	c := newClient(t, ca, nil, n)
@@ -165,8 +165,8 @@ func TestLongRateLimitIsToldAtOnce(t *testing.T) {
 	oneID(t, 1, n)
 }
 
-// A server that dies after it took the request leaves the outcome unknown. The next node recognizes
-// the request ID.
+// If a node dies after it has received a request, the outcome is unknown. The client retries at the
+// next node with the same request ID, so that the node can recognize the retry.
 func TestFailsOverWhenANodeDiesMidCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -198,7 +198,8 @@ func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
 	})
 }
 
-// A busy node hashes a password more slowly than AttemptTimeout allows for other calls.
+// On a busy node, hashing a password can take longer than AttemptTimeout. The client must keep
+// waiting for the login.
 func TestSlowPasswordHashIsNotAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -268,15 +269,15 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 	})
 }
 
-// If the first response to a logout is lost, the retry finds the token revoked. That does not prove
-// that the logout failed.
+// If the response to a logout is lost, the retry is denied because the token is already revoked. So
+// a denial after a lost response must be reported as an unknown outcome, not as a failure.
 func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(_ context.Context, attempt int) error {
 		if attempt == 1 {
 			return status.Error(codes.Unavailable, "connection lost")
 		}
-		return refusal(codes.Unauthenticated, hizov1.ReasonUnauthenticated, nil)
+		return rejection(codes.Unauthenticated, hizov1.ReasonUnauthenticated, nil)
 	})
 	c := newClient(t, ca, nil, n)
 	_, err := c.Auth().Logout(t.Context(), &hizov1.LogoutRequest{})
@@ -285,13 +286,13 @@ func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	oneID(t, 2, n)
-	// A conflict comes from the state machine, which deduplicates request IDs, so it proves that
-	// the earlier attempt had no effect.
+	// A conflict on the retry is a definite failure. If the first attempt had taken effect, the
+	// state machine would have recognized the request ID instead of reporting a conflict.
 	n = newNode(t, ca, func(_ context.Context, attempt int) error {
 		if attempt == 1 {
 			return status.Error(codes.Unavailable, "connection lost")
 		}
-		return refusal(codes.FailedPrecondition, hizov1.ReasonConflict, nil)
+		return rejection(codes.FailedPrecondition, hizov1.ReasonConflict, nil)
 	})
 	c = newClient(t, ca, nil, n)
 	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonConflict) {
@@ -348,7 +349,7 @@ func TestUnreachable(t *testing.T) {
 func TestSealedEverywhereIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	sealed := func(context.Context, int) error {
-		return refusal(codes.Unavailable, hizov1.ReasonSealed,
+		return rejection(codes.Unavailable, hizov1.ReasonSealed,
 			map[string]string{hizov1.InfoSealedBy: hizov1.SealedByCommand})
 	}
 	a, b := newNode(t, ca, sealed), newNode(t, ca, sealed)
@@ -376,7 +377,7 @@ func TestNodesThatUnsealEachOtherAreWaitedFor(t *testing.T) {
 	ca := newAuthority(t)
 	cold := func(_ context.Context, attempt int) error {
 		if attempt < 4 {
-			return refusal(codes.Unavailable, hizov1.ReasonSealed, nil)
+			return rejection(codes.Unavailable, hizov1.ReasonSealed, nil)
 		}
 		return nil
 	}
@@ -384,7 +385,7 @@ func TestNodesThatUnsealEachOtherAreWaitedFor(t *testing.T) {
 	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
 		t.Errorf("gave up: %v", err)
 	}
-	never := func(context.Context, int) error { return refusal(codes.Unavailable, hizov1.ReasonSealed, nil) }
+	never := func(context.Context, int) error { return rejection(codes.Unavailable, hizov1.ReasonSealed, nil) }
 	c = newClient(t, ca, func(cfg *client.Config) { cfg.Patience = 50 * time.Millisecond }, newNode(t, ca, never))
 	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonSealed) {
 		t.Errorf("got %v", err)
@@ -395,7 +396,7 @@ func TestSealedLeaderIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		leader := newVirtualNode(t, ca, func(context.Context, int) error {
-			return refusal(codes.Unavailable, hizov1.ReasonSealed, nil)
+			return rejection(codes.Unavailable, hizov1.ReasonSealed, nil)
 		})
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
@@ -412,8 +413,8 @@ func TestNoLeaderUntilTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		n := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
-		// The long backoff makes the deadline expire between attempts. During an attempt, the
-		// outcome would rightly be unknown.
+		// The long backoff makes the deadline expire between two attempts. If it expired during an
+		// attempt, the client would correctly report an unknown outcome.
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
@@ -527,7 +528,7 @@ func TestNodeKeepsToItsNode(t *testing.T) {
 	})
 }
 
-func TestNewRefusesBadConfiguration(t *testing.T) {
+func TestNewRejectsBadConfiguration(t *testing.T) {
 	ca := newAuthority(t)
 	for name, cfg := range map[string]client.Config{
 		"no address":      {CA: ca.pem},

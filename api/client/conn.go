@@ -24,9 +24,10 @@ type conn struct {
 	addr  string
 	key   string // key in Client.conns
 	grpc  *grpc.ClientConn
-	cause atomic.Pointer[error]  // error of the last failed dial or handshake
-	node  atomic.Pointer[string] // node name from the certificate; several addresses may lead to the same node
-	users int                    // number of attempts that use the connection; guarded by Client.mu
+	cause atomic.Pointer[error] // error of the last failed dial or handshake
+	// node name from the TLS certificate; several addresses may lead to the same node
+	node  atomic.Pointer[string]
+	users int // number of attempts that use the connection; guarded by Client.mu
 }
 
 // ConnectError means that a request was not sent, because the node could not be reached or could
@@ -42,8 +43,8 @@ func (e *ConnectError) Error() string { return fmt.Sprintf("%s: %v", e.Addr, e.E
 // Unwrap returns the cause.
 func (e *ConnectError) Unwrap() error { return e.Err }
 
-// failedVerification reports whether the node was reached but could not prove its identity. Trying
-// again does not help then.
+// failedVerification reports whether the node was reached but its TLS certificate or key was
+// rejected. A retry would fail in the same way.
 func (e *ConnectError) failedVerification() bool {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok {
 		return true
@@ -60,9 +61,9 @@ const keepalivePeriod = 10 * time.Second
 
 var errClosed = errors.New("the client is closed")
 
-// maxUsersPerConn is the number of concurrent calls at which a new stream gets another connection.
-// A node accepts 128 calls at a time on one connection. Streams may last forever, so they must
-// leave room for other calls.
+// maxUsersPerConn is the number of concurrent calls at which a connection takes no more streams,
+// and the client opens another connection. A node accepts 128 concurrent calls per connection.
+// Streams may stay open forever, so they must leave room for unary calls.
 const maxUsersPerConn = 64
 
 // conn returns the connection to addr, creating it if needed. A stream gets an additional
@@ -104,7 +105,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: patience}),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithDisableRetry(), // only this package knows which calls are safe to retry
+		grpc.WithDisableRetry(), // this package does its own retries, because gRPC can't know which are safe
 		grpc.WithUserAgent(c.cfg.UserAgent),
 	)
 	if err != nil {
@@ -125,7 +126,7 @@ func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
 
 func (n *conn) recordFailure(err error) { n.cause.Store(&err) }
 
-// same reports whether two connections lead to the same node, as far as is known.
+// same reports whether two connections are known to lead to the same node.
 func (n *conn) same(other *conn) bool {
 	a, b := n.node.Load(), other.node.Load()
 	return n.addr == other.addr || a != nil && b != nil && *a != "" && *a == *b
@@ -161,9 +162,9 @@ func (n *conn) connectError(otherwise error) error {
 	return &ConnectError{Addr: n.addr, Err: otherwise}
 }
 
-// drop removes a failed connection, so that the next call makes a new one at once. gRPC itself
-// would wait for its own backoff. The last user closes the old connection: a node that is shutting
-// down still completes running calls on it.
+// drop removes a failed connection, so that the next call dials a new one at once instead of
+// waiting for gRPC's reconnect backoff. The old connection is closed only when its last call
+// releases it, because a node that is shutting down still completes running calls.
 func (c *Client) drop(n *conn) {
 	if n.grpc.GetState() != connectivity.TransientFailure {
 		return
@@ -192,7 +193,8 @@ func (c *Client) replaceConn(addr string) {
 	}
 }
 
-// release ends the use of a connection.
+// release marks the end of one call's use of a connection. If the connection was dropped, the last
+// release closes it.
 func (c *Client) release(n *conn) {
 	c.mu.Lock()
 	n.users--
@@ -222,13 +224,15 @@ func (c *Client) closeStaleConns() {
 }
 
 // A long-lived client keeps spare connections to some followers. Without them, all clients would
-// connect to a new leader at once, and its possibly slow HSM would have to sign each handshake.
+// connect to a new leader at the same moment. That leader would have to sign all the TLS
+// handshakes, which can be slow if its key is in an HSM.
 const (
 	spareConnInterval = time.Second // minimum time between runs of openSpareConns, and before its first run
 	maxSpareConns     = 4
 )
 
-// openSpareConns opens or reopens the spare connections. It never waits for them.
+// openSpareConns connects to some followers in the background, so that a connection is ready if one
+// of them becomes the leader.
 func (c *Client) openSpareConns(leader string) {
 	c.mu.Lock()
 	due := !c.pinned && time.Since(c.sparesOpened) >= spareConnInterval
@@ -250,7 +254,7 @@ func (c *Client) openSpareConns(leader string) {
 			return
 		}
 		n.grpc.Connect() // no-op unless the connection is idle
-		c.drop(n)        // no-op unless the connection has failed
+		c.drop(n)        // if the connection has failed, discard it so that the next run redials
 		c.release(n)
 	}
 }

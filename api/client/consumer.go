@@ -15,17 +15,19 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// DefaultConsumerTTL is the time without a heartbeat after which a consumer goes stale.
+// DefaultConsumerTTL is how long a consumer may go without a heartbeat before secret rotations stop
+// waiting for it.
 const DefaultConsumerTTL = 5 * time.Minute
 
 // ConsumerConfig configures a Consumer.
 type ConsumerConfig struct {
-	ID  string        // unique per identity; up to 128 characters of [A-Za-z0-9._-]; default: a random UUID
+	// unique per user or workload; up to 128 characters of [A-Za-z0-9._-]; default: a random UUID
+	ID  string
 	TTL time.Duration // whole seconds, from 10 s to 24 h; default: DefaultConsumerTTL
 }
 
-// Consumer tells the cluster which versions this process uses, so that rotations wait for it. It is
-// safe for concurrent use.
+// Consumer tells the cluster which secret versions this process uses, so that rotations wait for
+// the process before they retire those versions. It is safe for concurrent use.
 type Consumer struct {
 	c   *Client
 	id  string
@@ -37,8 +39,8 @@ type Consumer struct {
 	outdated   bool
 }
 
-// Consumer returns a Consumer without contacting the cluster. The first Use registers it and
-// validates cfg. Call Run to keep it from going stale.
+// Consumer returns a Consumer without contacting the cluster. The first call to Consumer.Use
+// validates cfg and registers the consumer. Call Consumer.Run to send heartbeats.
 func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 	k := &Consumer{c: c, id: cfg.ID, ttl: orDefault(cfg.TTL, DefaultConsumerTTL)}
 	if k.id == "" {
@@ -50,9 +52,10 @@ func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 // ID returns the id of this process in the list of consumers.
 func (k *Consumer) ID() string { return k.id }
 
-// Use reports the versions that this process uses from now on, by "VAULT/PATH". It replaces all
-// earlier reports, and an empty map is the same as Leave. Version 0 means that the process is
-// waiting for its first version. When Use returns nil, the report is committed.
+// Use reports the secret versions that this process uses from now on. The map's keys are
+// "VAULT/PATH". The map replaces all earlier reports, and an empty map has the same effect as
+// Leave. Version 0 means that the process is waiting for its first version. When Use returns nil,
+// the report is committed.
 //
 // It returns an error for a name without "/", and the errors of Client.Invoke. hizov1.ReasonInvalid
 // means a malformed ID or name, a TTL out of range, or too many secrets.
@@ -90,16 +93,17 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	return err
 }
 
-// Outdated reports whether one of the reported versions was no longer current when the consumer
-// last registered. A rotation may have revoked that value before the consumer was known. In that
-// case, fetch the values again; later rotations wait for the consumer.
+// Outdated reports whether one of the reported versions had already been replaced when the consumer
+// last registered. If so, fetch the values again. The rotation that replaced the version did not
+// know about this consumer, and may already have revoked the old value. Later rotations wait for
+// the consumer.
 func (k *Consumer) Outdated() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.outdated
 }
 
-// register registers the consumer with all its versions. k.mu is held.
+// register registers the consumer with the secret versions that it uses. The caller must hold k.mu.
 func (k *Consumer) register(ctx context.Context, versions map[string]uint32) error {
 	uses, err := consumerUses(versions)
 	if err != nil {
@@ -126,9 +130,10 @@ func consumerUses(versions map[string]uint32) ([]*hizov1.ConsumerUse, error) {
 	return uses, nil
 }
 
-// Run sends at least three heartbeats per TTL until ctx is done, and then calls Leave for at most
-// Config.AttemptTimeout. It only logs failures, and always returns context.Cause(ctx) as its error.
-// Without heartbeats, the consumer goes stale, and rotations no longer wait for it.
+// Run sends at least three heartbeats per TTL until ctx is done. It then calls Leave, with
+// Config.AttemptTimeout as the timeout. Run only logs failures, and always returns
+// context.Cause(ctx). Without heartbeats, the consumer goes stale, and rotations no longer wait for
+// it.
 func (k *Consumer) Run(ctx context.Context) error {
 	defer func() {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.AttemptTimeout)
@@ -168,8 +173,8 @@ func (k *Consumer) sendHeartbeat(ctx context.Context) error {
 	return err
 }
 
-// Leave unregisters this process. It returns nil if the process is not registered, and otherwise
-// the errors of Client.Invoke.
+// Leave unregisters the consumer. It does nothing if the consumer is not registered. It returns the
+// errors of Client.Invoke.
 func (k *Consumer) Leave(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -16,10 +16,11 @@ import (
 )
 
 // TokenSource returns the bearer token for the next attempt. It must be safe for concurrent use. An
-// error stops the call without a retry; it should match ErrNoToken if there is no login.
+// error stops the call without a retry. If the caller is not logged in, the error should match
+// ErrNoToken.
 type TokenSource func(context.Context) (string, error)
 
-// ErrNoToken means that there is no login yet.
+// ErrNoToken means that the client has no token, because it has not logged in.
 var ErrNoToken = errors.New("not logged in")
 
 // maxTokenFile is the maximum size of a token file, in bytes. A token is about 60 bytes long.
@@ -30,15 +31,16 @@ var errToken = errors.New("the token is not valid: it has spaces or characters t
 
 type tokenKey struct{}
 
-// WithToken makes calls with ctx use this token instead of the one from Config.Token, which must
-// still be set.
+// WithToken returns a context whose calls use this token instead of the one from Config.Token.
+// Config.Token must still be set.
 func WithToken(ctx context.Context, token string) context.Context {
 	return context.WithValue(ctx, tokenKey{}, Token(token))
 }
 
-// CurrentToken returns the token of WithToken, or else of Config.Token, without surrounding white
-// space. It returns ErrNoToken if there is no source or the token is empty, the source's error, or
-// an error if the token has spaces or characters outside printable ASCII.
+// CurrentToken returns the token that a call with ctx would use, without surrounding white space. A
+// token from WithToken takes precedence over Config.Token. CurrentToken returns ErrNoToken if there
+// is no token source or the token is empty. It also fails if the source fails, or if the token has
+// spaces or characters outside printable ASCII.
 func (c *Client) CurrentToken(ctx context.Context) (string, error) {
 	source, ok := ctx.Value(tokenKey{}).(TokenSource)
 	if !ok {
@@ -73,7 +75,7 @@ func TokenFile(path string) TokenSource {
 	return func(context.Context) (string, error) {
 		f, err := os.Open(path)
 		if errors.Is(err, os.ErrNotExist) {
-			return "", fmt.Errorf("%w: there is no token file %s", ErrNoToken, path)
+			return "", fmt.Errorf("%w: token file %s not found", ErrNoToken, path)
 		}
 		if err != nil {
 			return "", fmt.Errorf("token file: %w", err)
@@ -103,7 +105,8 @@ func tlsConfig(cfg Config) (*tls.Config, error) {
 	switch {
 	case cfg.PinnedKey != nil:
 		pin := *cfg.PinnedKey
-		// VerifyConnection checks the key itself, so the certificate chain does not matter.
+		// Skip the check of the certificate chain. VerifyConnection compares the server's key with
+		// the pinned key instead.
 		conf.InsecureSkipVerify = true
 		conf.VerifyConnection = func(s tls.ConnectionState) error {
 			got := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo)

@@ -8,8 +8,8 @@
 //
 // # Retries
 //
-// A call succeeds as long as a majority of the nodes is running and the deadline allows, even if
-// the leader crashes, hangs, loses its connection or shuts down:
+// A call succeeds as long as a majority of the nodes is running and the deadline allows. This holds
+// even if the leader crashes, hangs, loses its connection or shuts down:
 //
 //   - If a node responds that it can't serve the call (it is not the leader, or it is sealed), the
 //     client tries the leader that the response names, or the next address. After each round over
@@ -32,31 +32,34 @@
 //
 // # Lists
 //
-// If the field After of a request is a pointer and nil, the call returns the whole list. The client
-// gets it page by page, and Config.Timeout holds for each page. Set After to get a single page.
+// List requests have a pagination field, After. If that field is a pointer and is nil, the call
+// returns the whole list. The client fetches the list page by page, and Config.Timeout applies to
+// each page separately. Set After to get a single page.
 //
 // Lists of secrets, pipelines, leases, consumers and audit records always come as single pages.
 // Their responses say whether there is more.
 //
 // # Errors
 //
-// An *Error means that the call has changed nothing. Its Reason is one of the reasons of hizov1,
-// ReasonUnreachable or ReasonTimeout.
+// An *Error means that the call has changed nothing. Its Reason is ReasonUnreachable,
+// ReasonTimeout, or one of the Reason constants in package hizov1.
 //
-// An *UnknownOutcomeError means that a change may have been applied. It wraps the error of the last
-// attempt, so check for it before *Error. It names the request ID. Within 24 hours, the same call
-// under WithRequestID is safe: it returns the result of the first call, or makes the change if that
-// was not done.
+// An *UnknownOutcomeError means that a change may have been applied. It wraps the *Error of the
+// last attempt, so check for this type before checking for *Error. It contains the request ID.
+// Within 24 hours, it is safe to repeat the call with that ID (see WithRequestID). If the original
+// call took effect, the repeated call returns its result. Otherwise the repeated call applies the
+// change.
 //
 // # Addresses
 //
 // An address may be a DNS name, and the client uses all nodes that it resolves to. So one name for
 // the whole cluster is enough. The client resolves names again every Config.ResolveEvery, and
-// immediately if no node responds. It also learns the addresses of leaders from responses. It asks
-// nodes that failed recently (0.25 to 10 s ago) last.
+// immediately if no node responds. It also learns the addresses of leaders from responses. A node
+// that has failed is tried last for the next 0.25 to 10 seconds.
 //
-// One address is also enough if the client can reach no other: that of a load balancer, or of a
-// node that forwards connections to the leader (clients.splice in the node's configuration).
+// A client that can reach only one address works too. That address must belong to a load balancer,
+// or to a node that forwards connections to the leader (clients.splice in the node's
+// configuration).
 //
 // Most calls go to the leader. Watches go to any node and spread evenly over all nodes. If a watch
 // had to leave its node, it goes back when that node is ready again (Config.ReturnEvery), and
@@ -64,13 +67,14 @@
 //
 // # Security
 //
-// Connections use TLS 1.3. The server must have a certificate of the cluster's CA for
-// hizov1.ServerName. Before the cluster has a CA, the server must have one pinned key. The client
-// does not rely on addresses or DNS for security.
+// Connections use TLS 1.3. The server must present a certificate for hizov1.ServerName that the
+// cluster's CA has issued. Before the cluster has a CA, the server's key must match
+// Config.PinnedKey instead. The client does not rely on addresses or DNS for security.
 //
 // # Resources
 //
 // A Client is safe for concurrent use. It keeps one connection to each node that it has used, and
-// more if many watches are open. After the first second, it also keeps connections to up to four
-// other nodes, so that a change of the leader costs no handshake.
+// more if many watches are open. A client that lives longer than a second also keeps spare
+// connections to up to four other nodes, so that it needs no new TLS handshake when the leader
+// changes.
 package client

@@ -15,10 +15,11 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Reasons of errors that the client itself reports. The reasons of the server are in hizov1.
+// Error reasons that the client itself reports. The reasons that the server reports are in package
+// hizov1.
 const (
 	ReasonUnreachable = "UNREACHABLE" // no node was reachable in time
-	ReasonTimeout     = "TIMEOUT"     // the context ended
+	ReasonTimeout     = "TIMEOUT"     // the context timed out or was canceled
 )
 
 // Error says why a call failed. The call has changed nothing, unless the Error is wrapped in an
@@ -35,8 +36,8 @@ type Error struct {
 // Error returns e.Message.
 func (e *Error) Error() string { return e.Message }
 
-// Unwrap returns the error of the context if that ended the call, and the reasons why nodes could
-// not be reached.
+// Unwrap returns the underlying causes: the context's error, if the context ended the call, and the
+// connection errors of unreachable nodes.
 func (e *Error) Unwrap() error { return e.cause }
 
 // GRPCStatus returns e.Code and e.Message, for status.FromError.
@@ -59,9 +60,9 @@ type UnknownOutcomeError struct {
 	cause     error // why the client stopped retrying
 }
 
-// Error names the last failure, and says what to do next.
+// Error describes the failure of the last attempt, and says what to do next.
 func (e *UnknownOutcomeError) Error() string {
-	if isLogin(e.Method) { // a lost login is harmless, because nobody received its token
+	if isLogin(e.Method) { // a login whose response is lost is harmless: nobody holds the new token
 		return fmt.Sprintf("the login got no response (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
 	}
 	return fmt.Sprintf("it is not known whether the request took effect (%s, request %s, %d attempts; last: %v): check the current state before you repeat it",
@@ -89,10 +90,10 @@ func (e *AddressError) Error() string {
 type retryAction uint8
 
 const (
-	final        retryAction = iota // a definitive response: the call ends
-	tryOtherNode                    // this node can't serve the call: try another
+	final        retryAction = iota // the response is definitive, so do not retry
+	tryOtherNode                    // this node can't serve the call, so try another node
 	retryLater                      // nothing was done, but the same request may succeed later
-	nodeUnusable                    // this node would fail again: try each other node once
+	nodeUnusable                    // a retry at this node would fail again, so try each other node once
 	ambiguous                       // the request may have taken effect
 )
 
@@ -108,8 +109,8 @@ func fromStatus(err error, addr string) *Error {
 	return e
 }
 
-// unsendable returns an error if gRPC can't encode the request, so that no attempt can succeed, and
-// nil otherwise.
+// unsendable returns an error if the attempt failed because gRPC can't encode the request, in which
+// case retrying is pointless. Otherwise it returns nil.
 func unsendable(request any, err error) error {
 	m, ok := request.(proto.Message)
 	if !ok || status.Code(err) != codes.Internal {
@@ -146,9 +147,10 @@ func classifyError(e *Error) retryAction {
 	return final
 }
 
-// precedesDeduplication reports whether the cluster returns this reason before it checks the
-// request ID. After an attempt with an unknown outcome, such a response does not prove that nothing
-// has changed: a successful logout, for example, makes its own token invalid.
+// precedesDeduplication reports whether the cluster can reject a call with this reason before it
+// checks whether the request was already applied. Such a rejection of a retry does not prove that
+// the earlier attempt had no effect. For example, the retry of a successful logout fails with
+// UNAUTHENTICATED, because the logout revoked the token.
 func precedesDeduplication(reason string) bool {
 	switch reason {
 	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired,
@@ -158,7 +160,7 @@ func precedesDeduplication(reason string) bool {
 	return false
 }
 
-// retryAfter returns the pause that the server asks for, or 0.
+// retryAfter returns how long the server asks the client to wait before a retry, or 0.
 func (e *Error) retryAfter() time.Duration {
 	ms, err := strconv.ParseInt(e.Metadata[hizov1.InfoRetryAfter], 10, 32)
 	if err != nil || ms < 0 {

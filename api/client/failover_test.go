@@ -97,7 +97,7 @@ func TestNameOfSeveralNodes(t *testing.T) {
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
 	w.name("hizo.example", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 	w.set("10.0.0.1:7902", follower)
-	w.set("10.0.0.3:7902", leader) // 10.0.0.2 refuses connections
+	w.set("10.0.0.3:7902", leader) // 10.0.0.2 rejects connections
 	c := w.client(t, ca, "hizo.example:7902")
 	for range 3 {
 		if err := whoAmI(t, c); err != nil {
@@ -122,7 +122,7 @@ func TestNameIsLookedUpAgain(t *testing.T) {
 	moved := newNode(t, ca, ok)
 	w.name("hizo.example", "10.0.9.1")
 	w.set("10.0.9.1:7902", moved)
-	n.server.Stop() // the old address now refuses connections
+	n.server.Stop() // the old address now rejects connections
 	if err := whoAmI(t, c); err != nil {
 		t.Fatal(err)
 	}
@@ -157,8 +157,8 @@ func TestHintByName(t *testing.T) {
 	}
 }
 
-// Powered-off machines drop connection attempts silently. The next address is tried in parallel,
-// long before AttemptTimeout, and the next call tries them last.
+// Powered-off machines drop connection attempts silently. The client dials the next address in
+// parallel, long before AttemptTimeout. The next call tries the unreachable machines last.
 func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	w.set("10.0.0.1:1", nil)
@@ -275,7 +275,8 @@ func TestLongRunningCallIsNotCutOff(t *testing.T) {
 	oneID(t, 1, leader)
 }
 
-// A long-running call does not search for a leader for its whole, long deadline.
+// A long-running call has a long deadline. If there is no leader, the call must fail well before
+// that deadline.
 func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 	ca := newAuthority(t)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
@@ -289,7 +290,7 @@ func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 
 // If the deadline passes while a node waits for an election, the error still says that there is no
 // leader.
-func TestNobodyLeadsUntilTheEnd(t *testing.T) {
+func TestElectionOutlastsTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		follower := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
@@ -372,8 +373,8 @@ func TestNodeThatNamesItself(t *testing.T) {
 	})
 }
 
-// A watch on a node that stops resumes from its cursor at another one, and returns when the first
-// is ready again.
+// If its node stops, a watch resumes from its cursor on another node. It moves back when the first
+// node is ready again.
 func TestWatchReturnsToItsPreferredNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, w := newAuthority(t), newNetwork()
@@ -493,9 +494,9 @@ func TestSpareConnections(t *testing.T) {
 	})
 }
 
-// Only one address can be reached, and its node has transferred leadership. A new connection is
-// forwarded or load-balanced to the leader. The old one would keep redirecting to an unreachable
-// address.
+// The client can reach only one address, and the node behind it has transferred leadership. The
+// client must reconnect, because a new connection to that address is forwarded or load-balanced to
+// the leader. On the old connection, it would keep being redirected to an unreachable address.
 func TestOneAddressForAllNodes(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	led := newNode(t, ca, func(_ context.Context, attempt int) error {

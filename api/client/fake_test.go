@@ -249,8 +249,8 @@ func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1
 	return s.Context().Err()
 }
 
-// refusal returns a status error in the format of the real server.
-func refusal(code codes.Code, reason string, info map[string]string) error {
+// rejection returns a status error in the format of the real server.
+func rejection(code codes.Code, reason string, info map[string]string) error {
 	s, err := status.New(code, "because").WithDetails(&errdetails.ErrorInfo{
 		Domain: hizov1.ErrorDomain, Reason: reason, Metadata: info,
 	})
@@ -261,7 +261,7 @@ func refusal(code codes.Code, reason string, info map[string]string) error {
 }
 
 func notLeader(addr string) error {
-	return refusal(codes.Unavailable, hizov1.ReasonNotLeader, map[string]string{hizov1.InfoLeaderAddr: addr})
+	return rejection(codes.Unavailable, hizov1.ReasonNotLeader, map[string]string{hizov1.InfoLeaderAddr: addr})
 }
 
 func ok(context.Context, int) error { return nil }

@@ -55,8 +55,9 @@ func newFar(
 
 var virtualNodes atomic.Int64
 
-// newVirtualNode starts a node for a test in a synctest bubble. Use it if the result depends on a
-// timer of the client: a short deadline, or the delay after which it also dials the next node.
+// newVirtualNode starts a node for a test in a synctest bubble. Use it if the result depends on one
+// of the client's timers, such as a short deadline or the delay before the client also dials the
+// next node.
 func newVirtualNode(t *testing.T, ca *authority, respond func(context.Context, int) error) *node {
 	f := newFar(t, ca, fmt.Sprintf("192.0.2.1:%d", virtualNodes.Add(1)), 2*time.Millisecond, respond)
 	f.node.dial = f.dial

@@ -29,8 +29,9 @@ func tokenOptional(method string) bool { return method == hizov1.ClusterService_
 // isMutation reports whether a method changes state, so that an unknown outcome matters.
 func isMutation(method string) bool { return !hizov1.Repeatable(method) }
 
-// sentOnce reports whether a request must not be retried: the response of Init is available only
-// once, and a second attempt would get an error instead.
+// sentOnce reports whether a method must never be retried. That is true only for Init, because a
+// cluster can be initialized only once, and a retry would get an error instead of the original
+// response.
 func sentOnce(method string) bool { return method == hizov1.ClusterService_Init_FullMethodName }
 
 func needsToken(method string) bool { return !slices.Contains(tokenless, method) }
@@ -42,7 +43,7 @@ func allowsFollower(method string) bool { return method == hizov1.WatchService_W
 // them, because each retry would start over and the call would never finish.
 var longRunning = []string{
 	hizov1.RotationService_DryRun_FullMethodName,
-	hizov1.AuditService_Prove_FullMethodName, // may have to read the audit archive
+	hizov1.AuditService_Prove_FullMethodName, // may have to read archived audit records
 	hizov1.SinkService_TestSink_FullMethodName,
 	hizov1.SSOService_PutProvider_FullMethodName,
 	hizov1.SSOService_BeginDevice_FullMethodName,

@@ -13,16 +13,17 @@ import (
 // resolves to. Guarded by Client.mu.
 type name struct {
 	text, host, port string
-	literal          bool     // the host is an IP address, or a name that the dialer resolves itself
-	addrs            []string // resolved IP:PORT addresses; empty before the first DNS result
-	at               time.Time
-	looking, looked  bool // whether a DNS lookup is running, and whether any lookup has finished
-	learned          bool
+	// true if the client needs no DNS lookup: the host is an IP address, or the dialer resolves it
+	literal         bool
+	addrs           []string // resolved IP:PORT addresses; empty before the first DNS result
+	at              time.Time
+	looking, looked bool // whether a DNS lookup is running, and whether any lookup has finished
+	learned         bool
 }
 
 const (
-	maxLearned    = 16              // maximum number of names learned from responses
-	maxAddrs      = 64              // maximum number of addresses per name
+	maxLearned    = 16              // maximum number of leader addresses learned from responses
+	maxAddrs      = 64              // maximum number of IP addresses per DNS name
 	lookupTimeout = 2 * time.Second // timeout of one DNS lookup
 	lookupAgain   = time.Second     // minimum time between two lookups while all nodes are failing
 	lookupFailed  = 5 * time.Second // time before a failed lookup is repeated
@@ -36,7 +37,7 @@ func parseName(text string) *name {
 	return &name{text: text, host: host, port: port}
 }
 
-// newName returns the name for a HOST:PORT text that parseName accepts.
+// newName creates a name from a HOST:PORT string, which must be valid according to parseName.
 func (c *Client) newName(text string) *name {
 	n := parseName(text)
 	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil {
@@ -56,8 +57,8 @@ func (c *Client) findName(text string) *name {
 	return nil
 }
 
-// learnAddress adds the address of a leader that a response named. It returns false if the client
-// must not use it.
+// learnAddress remembers a leader address that a node sent in a response. It returns false if the
+// address is malformed, or if the client is pinned to another node.
 func (c *Client) learnAddress(text string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,7 +71,8 @@ func (c *Client) learnAddress(text string) bool {
 	if learned := slices.IndexFunc(c.names, func(n *name) bool {
 		return n.learned
 	}); learned >= 0 && len(c.names)-learned >= maxLearned {
-		// drop the oldest learned name, because node addresses change over time
+		// Make room by dropping the oldest learned address, which is the most likely to be
+		// outdated.
 		c.names = slices.Delete(c.names, learned, learned+1)
 		c.closeStaleConns()
 	}
@@ -80,9 +82,10 @@ func (c *Client) learnAddress(text string) bool {
 	return true
 }
 
-// refresh starts background DNS lookups for names that have no address or an expired result. While
-// nodes are failing, it looks up all names, because their addresses may have changed. It reports
-// whether a call should wait for the results (see awaitNames).
+// refresh starts background DNS lookups for names that have no address or whose cached result has
+// expired. Set the `failing` argument if nodes are unreachable. They may have new IP addresses, so
+// cached results then expire sooner, after lookupAgain. refresh reports whether a call should wait
+// for the results (see awaitNames).
 func (c *Client) refresh(failing bool) (wait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,19 +110,20 @@ func (c *Client) refresh(failing bool) (wait bool) {
 	return !c.allLooked() || !c.anyAddress()
 }
 
-// allLooked reports whether each name was looked up at least once, even without success. mu is
-// held.
+// allLooked reports whether each name was looked up at least once, successfully or not. The caller
+// must hold c.mu.
 func (c *Client) allLooked() bool {
 	return !slices.ContainsFunc(c.names, func(n *name) bool { return n.looking && !n.looked })
 }
 
-// anyAddress reports whether at least one address is known. mu is held.
+// anyAddress reports whether at least one address is known. The caller must hold c.mu.
 func (c *Client) anyAddress() bool {
 	return slices.ContainsFunc(c.names, func(n *name) bool { return len(n.addrs) > 0 })
 }
 
-// awaitNames waits for the first DNS results. If some address is already known, it waits only for
-// the stagger delay, because the name server may have failed together with the leader.
+// awaitNames waits for the first DNS results. If at least one address is known, it waits only
+// briefly for the remaining lookups. Those lookups may never finish, because an outage that takes
+// down the leader may also take down a DNS server.
 func (c *Client) awaitNames(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, stagger)
 	defer cancel()
@@ -146,7 +150,7 @@ func (c *Client) awaitLookups(ctx context.Context, enough func() bool) {
 	}
 }
 
-// lookup resolves one name. If that fails, the name keeps its addresses.
+// lookup resolves one DNS name. If the lookup fails, the name keeps its previous addresses.
 func (c *Client) lookup(n *name) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
@@ -175,8 +179,8 @@ func (c *Client) lookup(n *name) {
 	c.lookedUp = make(chan struct{})
 }
 
-// addrsOf returns the addresses of a name. A name that can't be resolved is its own address, so
-// that the dialer reports the error. mu is held.
+// addrsOf returns the addresses that a name resolves to. If there are none, it returns the name
+// itself, so that dialing it produces the DNS error. The caller must hold Client.mu.
 func (n *name) addrsOf() []string {
 	if len(n.addrs) == 0 {
 		return []string{n.text}
@@ -194,7 +198,7 @@ func (c *Client) addresses(text string) []string {
 	return nil
 }
 
-// nameOf returns the name that resolves to an address, or the address itself.
+// nameOf returns the known HOST:PORT name that resolves to addr. If there is none, it returns addr.
 func (c *Client) nameOf(addr string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,16 +9,17 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// followIdleTimeout is the idle timeout of a Follow stream. The server sends a message every three
-// seconds.
+// followIdleTimeout is how long the stream of FollowRotation may be silent before it is reopened.
+// The server sends a message every three seconds.
 const followIdleTimeout = 8 * time.Second
 
-// FollowRotation yields the state of a rotation, at once and after each change. A state may repeat.
-// If the leader changes or sends nothing for 8 seconds, it opens a new stream, which adds an audit
-// record.
+// FollowRotation yields the state of a rotation, first immediately and then after each change. The
+// same state may be yielded twice. If the leader changes or sends nothing for 8 seconds,
+// FollowRotation opens a new stream, which adds an audit record.
 //
-// Unless the caller stops early, the sequence ends with an error of Client.NewStream: for example,
-// ctx is done, or the reason is hizov1.ReasonNotFound or hizov1.ReasonPermissionDenied.
+// The sequence continues until the caller stops iterating or an error occurs. Errors are those of
+// Client.NewStream: for example, ctx is done, or the reason is hizov1.ReasonNotFound or
+// hizov1.ReasonPermissionDenied.
 func (c *Client) FollowRotation(
 	ctx context.Context, req *hizov1.RotationRequest,
 ) iter.Seq2[*hizov1.FollowRotationResponse, error] {
@@ -28,7 +29,8 @@ func (c *Client) FollowRotation(
 	}
 }
 
-// followOnce reads one stream, and reports whether another one is needed.
+// followOnce opens a stream and yields its messages until it ends. It reports whether the caller
+// should open a new stream.
 func (c *Client) followOnce(
 	ctx context.Context, req *hizov1.RotationRequest, yield func(*hizov1.FollowRotationResponse, error) bool,
 ) bool {

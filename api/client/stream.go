@@ -17,7 +17,7 @@ import (
 // NewStream implements grpc.ClientConnInterface for server-streaming calls. It returns a
 // codes.Unimplemented error for client streams.
 //
-// The request is sent by the first RecvMsg, which retries at other nodes and returns the errors of
+// The first RecvMsg sends the request. It retries at other nodes, and returns the same errors as
 // Invoke. Config.Timeout bounds the search for a node, not the stream. If the stream breaks after
 // its first response, RecvMsg returns an *Error, and it is up to the caller to resume.
 func (c *Client) NewStream(
@@ -29,8 +29,8 @@ func (c *Client) NewStream(
 	return &stream{c: c, ctx: ctx, desc: desc, opts: opts, call: c.newCall(ctx, method)}, nil
 }
 
-// stream opens the real stream when the first response is requested. Only one goroutine may
-// receive, as with any grpc.ClientStream.
+// stream is a grpc.ClientStream that opens the underlying gRPC stream only at the first RecvMsg.
+// Only one goroutine may receive, as with any grpc.ClientStream.
 type stream struct {
 	c    *Client
 	ctx  context.Context
@@ -38,13 +38,14 @@ type stream struct {
 	opts []grpc.CallOption
 	call *call
 
-	request     any
-	inner       grpc.ClientStream
-	begun       bool // the first response has arrived
-	done        error
-	attempt     context.Context // context of the inner stream
-	opened      time.Time       // when the inner stream was opened
-	stopMonitor func()          // stops monitorAttempt; called at the first response
+	request any
+	inner   grpc.ClientStream
+	begun   bool // the first response has arrived
+	done    error
+	attempt context.Context // context of the inner stream
+	opened  time.Time       // when the inner stream was opened
+	// stops monitoring the attempt for a hanging node; called at the first response
+	stopMonitor func()
 }
 
 func (s *stream) SendMsg(m any) error { s.request = m; return nil }
@@ -85,7 +86,8 @@ func (s *stream) RecvMsg(m any) error {
 		}
 		s.inner = nil
 		s.call.noteNewLeader(s.attempt)
-		// the stream was open for a while, so restart the search for a node
+		// If the stream stayed open for a while before it failed, restart the timeout for finding a
+		// node.
 		if time.Since(s.opened) > s.c.cfg.AttemptTimeout {
 			s.call.started = time.Now()
 		}
@@ -152,8 +154,9 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 	return true, nil
 }
 
-// monitorAttempt looks for a new leader while the attempt is slow, as for unary calls. For a call
-// that any node can serve, it only cancels the attempt if the node is unresponsive.
+// monitorAttempt cancels an attempt that is stuck at a hanging node. If the call needs the leader,
+// it cancels the attempt once it finds a new leader, as Client.monitorAttempt does. If any node can
+// serve the call, it cancels the attempt if the current node fails a health check.
 func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
 	if s.call.affinity == nil {
 		s.c.monitorAttempt(ctx, n, giveUp)

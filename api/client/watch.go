@@ -19,18 +19,23 @@ type ChangeKind string
 
 // Kinds of change.
 const (
-	ChangeStart        ChangeKind = "start"            // first event of a watch without a cursor; Change.Current is set
-	ChangeReset        ChangeKind = "start-over"       // changes may have been missed; Current is set
-	ChangeHeartbeat    ChangeKind = "heartbeat"        // no change, but a newer cursor
-	ChangePut          ChangeKind = "put"              // a new version was stored and is current
-	ChangePromoted     ChangeKind = "promoted"         // a rotation's version became current
-	ChangeRetired      ChangeKind = "retired"          // an old version is no longer valid at its server
-	ChangeDeleted      ChangeKind = "deleted"          // a version was deleted, and can be restored
-	ChangeUndeleted    ChangeKind = "undeleted"        // a deleted version was restored
-	ChangeDestroyed    ChangeKind = "destroyed"        // a version was destroyed permanently
-	ChangeRotation     ChangeKind = "rotation"         // a rotation has changed its state
-	ChangeLeaseRevoked ChangeKind = "lease-revoked"    // a lease was revoked; Path is its role
-	ChangePipeline     ChangeKind = "pipeline-changed" // Path is the name of the pipeline
+	// first event of a watch without a cursor; Change.Current lists the current versions
+	ChangeStart ChangeKind = "start"
+	// changes may have been missed; Change.Current lists the current versions
+	ChangeReset     ChangeKind = "start-over"
+	ChangeHeartbeat ChangeKind = "heartbeat" // nothing changed; the event only carries a newer cursor
+	ChangePut       ChangeKind = "put"       // a new version was stored and is current
+	ChangePromoted  ChangeKind = "promoted"  // a secret rotation made its new version the current one
+	// ChangeRetired means that a rotation has revoked an old credential on the server that accepted
+	// it.
+	ChangeRetired   ChangeKind = "retired"
+	ChangeDeleted   ChangeKind = "deleted"   // a version was deleted, and can be restored
+	ChangeUndeleted ChangeKind = "undeleted" // a deleted version was restored
+	ChangeDestroyed ChangeKind = "destroyed" // a version was destroyed permanently
+	ChangeRotation  ChangeKind = "rotation"  // a secret rotation has moved to another state
+	// a lease was revoked; Change.Path is the name of its lease role
+	ChangeLeaseRevoked ChangeKind = "lease-revoked"
+	ChangePipeline     ChangeKind = "pipeline-changed" // a pipeline was changed; Change.Path is its name
 )
 
 // WatchConfig says what to watch.
@@ -39,30 +44,36 @@ type WatchConfig struct {
 	Prefixes []string // path prefixes, such as "ml/" or "ml/train/"; needs permission to watch the vault
 	Pipeline bool     // watch all secrets of the caller's pipeline, instead of Secrets and Prefixes
 	Cursor   string   // Change.Cursor to resume after; if empty, the watch starts now
-	// Injectable watches exactly the secrets that the caller is allowed to inject. ChangeReset is
-	// sent whenever the caller's permissions may have changed, and after each interruption.
+	// Injectable, if true, watches exactly the secrets that the caller has the "inject" permission
+	// for. ChangeReset is then sent whenever the caller's permissions may have changed, and after
+	// each interruption.
 	Injectable bool
 	// Retry, if not nil, is called with the cause each time the stream is reopened.
 	Retry func(error)
 }
 
-// Change is a change that a watch reports. It never contains a value.
+// Change is an event that a watch reports. It never contains a secret value.
 type Change struct {
 	Kind        ChangeKind
 	Vault, Path string
 	Version     uint32 // 0 if the change is not about a version
 	Time        time.Time
 	Cursor      string // set WatchConfig.Cursor to this value to resume after this change
-	// Current is the current version of each of WatchConfig.Secrets, or 0 if there is none.
+	// Current maps each secret in WatchConfig.Secrets to its current version, or to 0 if it has
+	// none.
 	Current map[string]uint32
 }
 
 // Watch yields changes in log order, each at least once. If an established stream breaks, Watch
 // resumes from its cursor at any node, and retries indefinitely with backoff.
 //
-// Unless the caller stops early, the sequence ends with an error: context.Cause(ctx); an error for
-// a name in cfg.Secrets without "/"; any error of Client.NewStream for the first stream; or a
-// permanent error for a later stream, such as hizov1.ReasonPermissionDenied or ErrNoToken.
+// The sequence continues until the caller stops iterating or one of these errors occurs:
+//   - context.Cause(ctx);
+//   - an error for a name in cfg.Secrets that has no "/";
+//   - any error of Client.NewStream when the first stream is opened;
+//   - a permanent error when a later stream is opened, such as hizov1.ReasonPermissionDenied or
+//
+// ErrNoToken.
 func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		req, err := cfg.request()
@@ -96,7 +107,7 @@ func (cfg *WatchConfig) request() (*hizov1.WatchRequest, error) {
 	return req, nil
 }
 
-// watcher is the state of one Watch during all its streams.
+// watcher holds the state of one Watch call across reconnects.
 type watcher struct {
 	c     *Client
 	cfg   WatchConfig
@@ -108,7 +119,7 @@ type watcher struct {
 	affinity *affinity
 }
 
-// backoffResetAfter is how long a stream must last to reset the backoff.
+// backoffResetAfter is how long a stream must stay open before the reconnect backoff is reset.
 const backoffResetAfter = 10 * time.Second
 
 func (w *watcher) run(ctx context.Context) error {
@@ -142,9 +153,9 @@ func (w *watcher) run(ctx context.Context) error {
 	}
 }
 
-// isPermanent reports whether opening a stream would fail again. It is not used for errors of
-// established streams. Those are always reopened, which fails permanently if the permission was
-// revoked.
+// isPermanent reports whether an error from opening a stream would occur again on a retry. It is
+// not used when an established stream fails, because the watch then always tries to reopen the
+// stream. If the permission was revoked, reopening fails with a permanent error.
 func (w *watcher) isPermanent(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
@@ -153,7 +164,7 @@ func (w *watcher) isPermanent(err error) bool {
 	return e.Reason != ReasonUnreachable && e.Reason != ReasonTimeout && classifyError(e) == final
 }
 
-// stream reads one stream until it ends, and reports whether anything arrived.
+// stream opens a stream and reads it until it ends. It reports whether any message arrived.
 func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 	var monitor sync.WaitGroup
 	defer monitor.Wait()
@@ -189,8 +200,8 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 }
 
 // changes returns the changes in one message. Only the last change gets the message's cursor. The
-// others get the previous message's cursor, so a watch that resumes from them may repeat changes
-// but misses none.
+// earlier changes get the previous message's cursor (the `before` argument). A watch that resumes
+// from one of them may therefore repeat changes, but misses none.
 func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {
@@ -201,7 +212,8 @@ func changes(m *hizov1.WatchResponse, before string) []Change {
 		for _, s := range p.GetSecrets() {
 			change.Current[s.GetVault()+"/"+s.GetPath()] = s.GetVersion()
 		}
-		before = m.GetCursor() // the previous cursor is not valid any more
+		// the watch starts from a new position, so the previous cursor no longer applies
+		before = m.GetCursor()
 		list = append(list, change)
 	}
 	for _, e := range m.GetEvents() {

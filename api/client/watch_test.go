@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Resuming from any change's cursor misses nothing, because changes inside a message carry the
-// previous message's cursor.
+// A watch can resume from the cursor of any change without missing anything. To ensure that, a
+// change in the middle of a message carries the cursor of the previous message.
 func TestCursorsOfChanges(t *testing.T) {
 	event := func(version uint32) *hizov1.WatchResponse_Event {
 		return &hizov1.WatchResponse_Event{Kind: "put", Vault: "ml", Path: "db", Version: version}

@@ -18,9 +18,9 @@ const (
 // so stale entries would otherwise fill the caches.
 const cacheAge = time.Minute
 
-// cache is a map with a size limit in bytes. It is cleared when it is full or old: entries are
-// cheap to rebuild, and LRU would need an exclusive lock for every read. It is safe for concurrent
-// use.
+// cache is a map with a size limit in bytes. It drops all entries when it is full or older than
+// cacheAge. Entries are cheap to rebuild, and LRU eviction would need an exclusive lock for every
+// read. It is safe for concurrent use.
 type cache[K comparable, V interface{ size() int }] struct {
 	limit int
 
@@ -78,9 +78,9 @@ func (c *Caller) size() int {
 	return n
 }
 
-// size returns an upper estimate of the memory that v uses as a cache entry, in bytes. The cache
-// key holds two more copies of the resource name. The policy set is not counted, because all cached
-// verdicts share it.
+// size returns an upper estimate of the memory that v uses as a cache entry, in bytes. The resource
+// name counts three times, because the cache key holds two more copies. The policy set is not
+// counted, because all cache entries share it.
 func (v *verdict) size() int {
 	return 640 + cap(v.bind) + readsSize(v.reads) + 3*textsSize(v.audit.Resource) + textsSize(v.audit.Detail) +
 		textsSize(v.decision.Policies...) + textsSize(v.decision.Errors...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -31,8 +32,6 @@ func text(i, n int) string {
 
 // The test overfills each cache while measuring the heap, and checks the limits in docs/limits.md.
 func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
-	hourly := limit.Rate{Every: time.Hour, Burst: 1}
-	limits := Limits{Principal: hourly, Self: hourly, Denials: hourly}
 	principal := func(i int) string { return "workload/" + text(i, 64) }
 	addr := func(i int) netip.Addr {
 		return netip.AddrFrom16([16]byte{0x20, 1, 0xff, byte(i >> 16), byte(i >> 8), byte(i)})
@@ -40,13 +39,11 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	reads := func(i int) []fsm.Read {
 		return []fsm.Read{{Object: text(i, 70)}, {Object: principal(i)}, {Object: principal(i)}}
 	}
-	callers := func(claims int) func(int) {
-		cs := newCallers()
+	fillCallers := func(claims int) func(int) {
+		cs := &callers{limit: callersBytes}
 		return func(i int) {
-			c := &Caller{
-				Name: principal(i), reads: reads(i), Claims: make(map[string]string), budget: newCallers().budget("",
-					limits),
-			}
+			c := &Caller{Name: principal(i), reads: reads(i), Claims: make(map[string]string)}
+			c.limits = ratelimit.New(ratelimit.Config{}, nil).Principal("")
 			for n := range claims {
 				c.Claims[text(n, 15)] = text(i, 241)
 			}
@@ -67,26 +64,24 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	}
 	fields := &cache[fieldName, fieldName]{limit: fieldNamesBytes}
 	known := limit.NewKnownNetworks(nil)
-	rates, f, budget := newCallers(), newAuditThrottle(limits, known), limit.NewBudget(time.Second, known)
+	rates, budget := ratelimit.New(ratelimit.Config{}, known), limit.NewBudget(time.Second, known)
+	f := &auditThrottle{pending: make(map[countKey]*tally)}
 	attempts := limit.NewLimiter(limit.LimiterConfig{Total: limit.Rate{Every: time.Microsecond, Burst: 1 << 30}}, known)
 	for _, tc := range []struct {
 		name         string
 		mib, entries int
 		add          func(i int)
 	}{
-		{"small callers", 32, 30_000, callers(1)},
-		{"large callers", 32, 4000, callers(32)},
+		{"small callers", 32, 30_000, fillCallers(1)},
+		{"large callers", 32, 4000, fillCallers(32)},
 		{"small verdicts", 32, 50_000, verdicts(8, 8)},
 		{"large verdicts", 32, 12_000, verdicts(name.MaxPath, 1024)},
 		{"names of fields", 4, 30_000, func(i int) {
 			f := fieldName{text(i, 8), text(i, 8), text(i, 8)}
 			fields.put(f, f)
 		}},
-		{"rates of principals", 10, 40_000, func(i int) {
-			rates.budget(principal(i), limits)
-			f.allowRecord(&Attempt{Caller: &Caller{Name: principal(i)}}, fsm.Denied)
-		}},
-		{"counts of refusals", 8, 30_000, func(i int) {
+		{"rates of principals", 10, 40_000, func(i int) { rates.Principal(principal(i)) }},
+		{"counts of rejections", 8, 30_000, func(i int) {
 			f.count(countKey{principal: principal(i / maxExamples)}, addr(i), text(i, name.MaxVault+1+name.MaxPath))
 		}},
 		{"attempts", 24, 25_000, func(i int) { attempts.Allow(addr(i), principal(i)) }},

@@ -15,17 +15,18 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Subject is the unit of authorization: one action on one resource. Each subject of a call has its
-// own audit record.
+// Subject is one action on one resource, for which a call needs authorization. Each subject of a
+// call gets its own audit record.
 type Subject struct {
 	Action   policy.Action
 	Resource policy.Resource
 	Name     string          // resource name, as shown in the audit record
 	Detail   string          // extra text for the audit record; must not contain secret values
-	Ref      *name.Reference // the field and version of an injection; nil for other actions
-	Granted  bool            // whether the caller's pipeline grants the action
-	Hint     string          // advice for a denied caller, if no pipeline grants the action
-	Fallback policy.Action   // action to authorize instead if no policy mentions Action
+	Ref      *name.Reference // requested secret field and version; nil unless Action is policy.Inject
+	Granted  bool            // true if the definition of the caller's pipeline allows this access
+	// advice for the error message if the call is denied; set only if Granted is false
+	Hint     string
+	Fallback policy.Action // if no policy applies to Action, this action is authorized instead
 }
 
 // OnSystem returns the subject for an action on the cluster as a whole.
@@ -41,80 +42,84 @@ func OnIdentity(action policy.Action, p name.Principal) Subject {
 // Call describes a client request to the gate. A service builds one for each request.
 type Call struct {
 	Subjects []Subject
-	Self     policy.Action // action on the caller's own identity; an alternative to Subjects
-	// Prepare sets the attempt's subjects when they depend on the cluster state. It runs in every
-	// attempt.
+	Self     policy.Action // if set, replaces Subjects with this action on the caller's own identity
+	// Prepare, if set, computes Attempt.Subjects for calls whose actions or resources depend on the
+	// cluster state. It runs in every attempt.
 	Prepare func(a *Attempt) error
 	// Mutation is the request message of a call that changes state, or nil for a read-only call. A
 	// mutation needs a request id, so that it takes effect only once even if it is retried.
 	Mutation proto.Message
 	Reason   string // caller's justification; stored in the encrypted part of the audit records
 	Detail   string // extra text for all audit records of the call
-	// Object is the kind and name that a NOT_FOUND or EXISTS error shows, such as "vault ml". If it
-	// is empty, the gate derives them from the subjects.
+	// Object is the description of the object in a NOT_FOUND or EXISTS error, such as "vault ml".
+	// If it is empty, the gate derives the description from Subjects.
 	Object string
-	// AllowFollower lets a follower serve the call. The call must not release a secret value. Its
-	// audit record is forwarded to the leader.
+	// AllowFollower lets a follower serve the call, and forward the call's audit record to the
+	// leader. The call must not return a secret value.
 	AllowFollower bool
-	// AuditDenialsOnly writes an audit record only if the call is denied. The call must neither
-	// release a secret value nor change state.
+	// AuditDenialsOnly makes the gate write an audit record only if the call is denied. The call
+	// must neither return a secret value nor change state.
 	AuditDenialsOnly bool
-	// NoReplay makes a retry run again instead of replaying a stored result, because the response
-	// may contain a password.
+	// NoReplay makes a retried request execute again, instead of returning the stored result of the
+	// original request. Set it for calls whose response may contain a password.
 	NoReplay bool
-	// ForLeaseHolders accepts an expired token that still holds leases. Apply restricts what a
-	// command may do with such a token.
+	// ForLeaseHolders lets the call use an expired token that still has active leases (dynamic
+	// credentials). The state machine restricts what a command may do with such a token.
 	ForLeaseHolders bool
-	// Body builds the command that changes or releases something. It runs in each attempt, after
-	// authorization. If it is nil, the call is only audited. An error from Deny is audited as a
-	// denial, and any other error as a failure.
+	// Body builds the Raft command that changes state or hands out a secret value. It runs in each
+	// attempt, after authorization. If Body is nil, the gate commits only the audit records. If
+	// Body returns an error created by Deny, the call is audited as denied. Any other error is
+	// audited as a failure.
 	Body func(a *Attempt) (fsm.Body, error)
 }
 
-// Attempt is one try at authorizing and committing a call. Its read set lists the objects that the
-// decision depends on. If one of them changes before the command is applied, the gate starts
-// another attempt.
+// Attempt is one try at authorizing and committing a call. It tracks the stored objects that the
+// decision depends on (the read set). If one of them changes before the Raft command is applied,
+// the gate starts another attempt.
 type Attempt struct {
 	View
 	Last      bool // whether this is the final attempt
 	Caller    *Caller
 	Subjects  []Subject
 	Now       int64     // cluster time in Unix milliseconds
-	RequestID [16]byte  // the request id; zero for reads
-	Ordering  *Ordering // optional; set by Body to control when the command enters the log
-	// Entitled exempts the call from the self-service rate limit. Prepare sets it if the call
-	// concerns something that the caller was granted, such as its own lease, because a thousand
-	// runs of one workload may exit at once.
+	RequestID [16]byte  // zero for read-only calls
+	Ordering  *Ordering // optional; Call.Body sets it to control the command's position in the Raft log
+	// Entitled exempts the call from Limits.Self, the rate limit for actions that need no
+	// permission. Call.Prepare sets it if the call concerns something that the caller was granted,
+	// such as its own lease. Such calls come in legitimate bursts, for example when a thousand jobs
+	// of one workload exit at once.
 	Entitled bool
 
 	gate            *Gate
 	origin          origin
-	forLeaseHolders bool       // see Call.ForLeaseHolders
-	named           string     // pipeline name sent by the client; not yet validated
-	run             *Run       // set by CallerRun
-	sentPassword    bool       // whether the request contains a password
-	timed           bool       // whether a policy depends on the time; set by Recheck
-	counted         bool       // whether the call was charged to the self-service rate limit
-	reads           []fsm.Read // read set of the decision; shared between attempts, so do not append
-	extraReads      []fsm.Read // additions to the read set, from DependOn
+	forLeaseHolders bool   // whether an expired token is accepted while it has active leases
+	named           string // pipeline name sent by the client; not yet validated
+	run             *Run   // the pipeline that the caller runs; set by CallerRun
+	sentPassword    bool   // whether the request contains a password
+	timed           bool   // whether a policy depends on the time; set by Recheck
+	counted         bool   // whether the call was already charged to the Limits.Self rate limit
+	// objects that the decision depends on; shared between attempts, so do not append
+	reads      []fsm.Read
+	extraReads []fsm.Read // further such objects, added by DependOn
 
-	confirmed bool       // see needsSignature
-	signed    *signature // set by checkWebSession
+	confirmed bool       // whether the call requires a passkey signature; see needsSignature
+	signed    *signature // the verified passkey signature, or nil
 }
 
-// Ordering makes a command wait until another one is queued for the log, so that concurrent calls
+// Ordering delays a Raft command until another command has been queued, so that concurrent calls
 // commit in a fixed order.
 type Ordering struct {
 	After    <-chan struct{} // the command waits until this channel is closed; nil means no wait
 	Enqueued func()          // callback that runs once the command is queued for the log
 }
 
-// DependOn adds an object to the read set. If the object changes before the command is applied,
-// Apply rejects the command and the gate retries. Call it before reading the object.
+// DependOn records that the attempt depends on a stored object, by adding the object to the read
+// set. If the object changes before the command is applied, the state machine rejects the command
+// and the gate retries. Call DependOn before reading the object.
 func (a *Attempt) DependOn(object string) { a.dependOnIndex(object, a.Store.Index(object)) }
 
 // dependOnIndex is like DependOn, for an object that was already read. The index argument is the
-// object's log index at the time of that read.
+// Raft log index of the object's last change, as seen by that read.
 func (a *Attempt) dependOnIndex(object string, index uint64) {
 	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
@@ -131,12 +136,12 @@ func (a *Attempt) readSet() []fsm.Read {
 func (a *Attempt) FindVault(n string) (fsm.Vault, error) {
 	v, ok := a.Store.Vault(n)
 	if !ok {
-		return v, apierror.NotFound("there is no vault %s: create it with `hizo vault create`", n)
+		return v, apierror.NotFound("vault %s not found: create it with `hizo vault create`", n)
 	}
 	return v, a.VerifyMAC(v, v.MAC, fsm.ObjVault(n))
 }
 
-// IsRetry reports whether the cluster has a stored result for the attempt's request id.
+// IsRetry reports whether the cluster has already applied a request with this attempt's request ID.
 func (a *Attempt) IsRetry() bool {
 	_, known := a.Store.RequestResult(a.Caller.Name, a.RequestID)
 	return known
@@ -146,14 +151,14 @@ func (a *Attempt) IsRetry() bool {
 // error if the limit is exceeded.
 func (a *Attempt) LimitLoginAttempt(account name.Principal) error {
 	a.sentPassword = true
-	if wait, ok := a.gate.throttle.allowLogin(a.origin.addr, account); !ok {
-		return apierror.RateLimited(wait)
+	if account.IsZero() {
+		return a.gate.limiter.AllowLogin(a.origin.addr, "")
 	}
-	return nil
+	return a.gate.limiter.AllowLogin(a.origin.addr, account.String())
 }
 
-// denial is an error from a rule in code rather than a policy, such as the rule that only a
-// SecurityEngineer grants roles.
+// denial is the error for a call that a hard-coded rule denies, as opposed to a policy. An example
+// is the rule that only a SecurityEngineer may grant roles.
 type denial struct {
 	why     string
 	subject int // 1-based index of the denied subject; 0 means all subjects
@@ -171,7 +176,8 @@ func IsDenial(err error) bool {
 	return ok
 }
 
-// ForSubject attributes a denial to one of the call's subjects, given by its 0-based index.
+// ForSubject marks an error from Deny as applying to only one entry of the call's Subjects, given
+// by its 0-based index. It returns other errors unchanged.
 func ForSubject(err error, subject int) error {
 	if d, ok := errors.AsType[*denial](err); ok {
 		return &denial{why: d.why, subject: subject + 1}
@@ -188,12 +194,13 @@ type Result struct {
 
 	gate     *Gate
 	origin   origin
-	reads    []fsm.Read // read set of the decision
+	reads    []fsm.Read // stored objects that the authorization depended on
 	subjects []Subject
 }
 
-// Released returns the ciphertexts that Apply released for this call. A service must decrypt only
-// these, never ciphertexts that it reads from the store.
+// Released returns the n encrypted secret values that the state machine returned for this call.
+// Access to these values has been audited. A service must decrypt only these, never ciphertexts
+// that it reads from the store itself.
 func (res *Result) Released(n int) ([]fsm.VersionData, error) {
 	data, ok := res.Value.([]fsm.VersionData)
 	if !ok || len(data) != n {

@@ -6,11 +6,9 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/google/uuid"
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
@@ -20,25 +18,26 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// origin holds the source and the token of a call.
+// origin describes where a call came from and which token it presented.
 type origin struct {
 	addr     netip.Addr
 	token    [32]byte // hash of the token
 	hasToken bool     // whether the call has a well-formed token
 	known    bool     // whether the token was in the store when the call arrived
-	http     bool     // see WithHTTP
-	web      string   // see WithWebOrigin
+	http     bool     // whether the call arrived over HTTP instead of gRPC
+	web      string   // address of the web UI if the call arrived on the web port; otherwise empty
 }
 
 type httpKey struct{}
 
-// WithHTTP marks a connection's context as HTTP, so that the audit records of its calls have the
-// claim protocol=http.
+// WithHTTP marks a context as belonging to an HTTP connection. The audit records of its calls then
+// contain protocol=http.
 func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
 // withProtocol adds the claim protocol=http.
@@ -65,7 +64,7 @@ func readOrigin(ctx context.Context, headers []string) origin {
 		return o
 	}
 	scheme, text, _ := strings.Cut(headers[0], " ")
-	if !strings.EqualFold(scheme, "Bearer") { // RFC 9110, section 11.1
+	if !strings.EqualFold(scheme, "Bearer") { // the scheme is case-insensitive (RFC 9110, section 11.1)
 		return o
 	}
 	if t, err := auth.ParseToken(auth.AccessToken, text); err == nil {
@@ -74,9 +73,9 @@ func readOrigin(ctx context.Context, headers []string) origin {
 	return o
 }
 
-// ReadToken reads the token from a call's headers, before the request message arrives. It returns
-// the token's principal, or "" if the token is unknown or expired. The token's MAC and the
-// principal's permissions are checked later.
+// ReadToken looks up the token in a call's headers, before the request message arrives. It returns
+// the token's owner, or "" if the token is unknown or expired. This is only a preliminary check:
+// the integrity (MAC) of the stored token and the owner's permissions are verified later.
 func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Context, principal string) {
 	o := readOrigin(ctx, headers)
 	if o.hasToken {
@@ -89,10 +88,10 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 	return context.WithValue(ctx, originKey{}, o), principal
 }
 
-// TokenOwner returns the principal of the call's token according to this node's state. It returns
-// "" if the token is unknown, revoked or expired, or if the principal is disabled. An expired token
-// is still accepted while it holds leases. Use TokenOwner only for admission control: it verifies
-// no MAC and writes no audit record.
+// TokenOwner returns the user or workload that owns the call's token, according to this node's
+// state. It returns "" if the token is unknown, revoked or expired, or if the owner is disabled. As
+// an exception, an expired token is accepted while it has active leases. Use TokenOwner only for
+// admission control, because it does not verify the stored token's MAC and writes no audit record.
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
@@ -135,9 +134,10 @@ func ClientAddr(ctx context.Context) netip.Addr {
 	return limit.AddrOf(p.Addr)
 }
 
-// requestID returns the call's request id. It must be a UUIDv7 (RFC 9562, section 5.7), because the
-// state machine reads its timestamp. now is cluster time in Unix milliseconds; with the local
-// clock, a leader that is days behind would reject every request.
+// requestID returns the call's request ID. The ID must be a UUIDv7 (RFC 9562, section 5.7), because
+// the state machine reads the timestamp in it. That timestamp is checked against the now argument,
+// which is cluster time in Unix milliseconds. The local clock is not used, because a leader whose
+// clock is days behind would reject every request.
 func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	values := metadata.ValueFromIncomingContext(ctx, hizov1.MetaRequestID)
 	if len(values) != 1 || len(values[0]) != 36 {
@@ -146,7 +146,7 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	}
 	id, err := uuid.Parse(values[0])
 	if err != nil || id.Version() != 7 || id.Variant() != uuid.RFC4122 {
-		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id is not a UUIDv7: make a new one")
+		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id is not a UUIDv7: generate a new one")
 	}
 	if made := time.Unix(id.Time().UnixTime()); made.After(time.UnixMilli(now).Add(fsm.RequestRetention)) {
 		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID,
@@ -155,76 +155,30 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	return id, nil
 }
 
-// Caller is an authenticated principal. It is immutable except for its rate limiters. If the
-// principal's roles change, for example, the gate creates a new Caller.
+// Caller is an authenticated principal. It is immutable except for its rate limiters. When
+// something changes, such as the principal's roles, the gate creates a new Caller.
 type Caller struct {
 	Principal  name.Principal
 	Name       string // principal name, such as "user/alice"
 	Roles      []string
 	Method     string   // login method
-	TokenHash  [32]byte // key of the token in the store; does not reveal the token
+	TokenHash  [32]byte // identifies the token in the store without revealing it
 	Expires    int64    // token expiry in Unix milliseconds
 	MaxExpires int64    // latest possible expiry, including renewals
 	Issuer     string
 	Binding    string
 	Claims     map[string]string // claims from the workload's identity provider
 
-	private     []byte // encoded claims for the encrypted part of audit records
-	privateHTTP []byte // encoded claims for calls over HTTP
+	private     []byte // Claims, encoded for the encrypted part of audit records
+	privateHTTP []byte // like the private field, with protocol=http added
 	reads       []fsm.Read
-	budget      *budget // rate limiters, shared by all tokens of the principal
+	limits      *ratelimit.Principal
 }
 
-// budget holds a principal's rate limiters.
-type budget struct {
-	all  *rate.Limiter
-	self *rate.Limiter // limits calls that need no permission, which could otherwise flood the audit log
-}
-
-// allow charges one call to l. If the limit is exceeded, it returns how long to wait, and false.
-func allow(l *rate.Limiter, now time.Time) (time.Duration, bool) {
-	if l.AllowN(now, 1) {
-		return 0, true
-	}
-	return time.Duration(float64(time.Second) / float64(l.Limit())), false
-}
-
-// callers caches authenticated callers by token. An entry is valid only while its read set is
-// unchanged. A stale entry would be harmless, because Apply rejects a command with an outdated read
-// set.
-type callers struct {
-	cache[[32]byte, *Caller] // keyed by token hash
-
-	budgeting sync.Mutex
-	budgets   map[string]*budget
-}
-
-// maxLimiters is the maximum number of entries in each table of per-principal rate limiters.
-// Principal names are short, so this also bounds memory.
-const maxLimiters = 16 << 10
-
-func newCallers() *callers {
-	return &callers{cache: cache[[32]byte, *Caller]{limit: callersBytes}, budgets: make(map[string]*budget)}
-}
-
-// budget returns the rate limiters of a principal. Principals are authenticated, so an attacker
-// can't fill the table. If it overflows, all limiters are reset.
-func (cs *callers) budget(principal string, l Limits) *budget {
-	cs.budgeting.Lock()
-	defer cs.budgeting.Unlock()
-	b, ok := cs.budgets[principal]
-	if !ok {
-		if len(cs.budgets) >= maxLimiters {
-			clear(cs.budgets)
-		}
-		b = &budget{
-			all:  rate.NewLimiter(rate.Every(l.Principal.Every), l.Principal.Burst),
-			self: rate.NewLimiter(rate.Every(l.Self.Every), l.Self.Burst),
-		}
-		cs.budgets[principal] = b
-	}
-	return b
-}
+// callers caches authenticated callers by token. An entry is valid only while the stored objects
+// that it was built from are unchanged. Using a stale entry would be harmless, because the state
+// machine checks those objects again before it applies a command.
+type callers = cache[[32]byte, *Caller] // keyed by token hash
 
 // isCurrent reports whether all objects in a read set are unchanged since they were read.
 func isCurrent(store *fsm.Store, reads []fsm.Read) bool {
@@ -236,10 +190,13 @@ func isCurrent(store *fsm.Store, reads []fsm.Read) bool {
 	return true
 }
 
-// authenticate identifies the caller from its token. Expiry is checked against cluster time,
-// because a node whose clock is far ahead would reject every token. After a full outage cluster
-// time is far behind; the call's command then waits until it has caught up, and Apply checks the
-// token again.
+// authenticate identifies the caller from its token. It checks the token's expiry against the
+// replicated cluster time, because a node whose own clock is far ahead would otherwise reject every
+// token.
+//
+// After an outage of the whole cluster, cluster time lags far behind real time, so an expired token
+// may pass this check. In that case the call's command waits until cluster time has caught up, and
+// the state machine checks the token again.
 func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 	if !a.origin.hasToken {
 		return nil, g.rejectUnauthenticated(ctx, a.origin)
@@ -265,28 +222,32 @@ func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 	return c, nil
 }
 
-// expired reports whether a token whose expiry time is end has expired. Times are Unix
-// milliseconds.
+// expired reports whether a token with the given expiry time (the `end` argument) has expired.
+// Times are Unix milliseconds.
 func expired(store *fsm.Store, now, end int64) bool {
 	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
 
 // rejectUnauthenticated counts a call without a valid token, and returns the error for the client.
-// It first confirms that this node is still the leader, because no commit will do so: if the
-// process was suspended, a new leader may have issued the token in the meantime.
+// Before it rejects the token, it confirms that this node is still the leader. If this process was
+// paused, a new leader may have issued the token in the meantime. Other calls notice a leader
+// change when their commit fails, but this call commits nothing.
 func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
-	if wait, ok := g.throttle.allowUnauthenticated(o.addr); !ok {
-		return apierror.RateLimited(wait)
+	if err := g.limiter.AllowUnauthenticated(o.addr); err != nil {
+		return err // no need to count the call here: the limiter counts its own rejections
 	}
+	g.throttle.count(countKey{
+		principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken,
+	}, o.addr)
 	if err := g.confirmLead(ctx); err != nil {
 		return err
 	}
 	return apierror.New(hizov1.ReasonUnauthenticated)
 }
 
-// identify loads the token, its principal and the principal's roles. It reads each object's index
-// before the object itself. If the object changes in between, the command carries the older index,
-// and Apply rejects the command.
+// identify loads the token, its principal and the principal's roles. For each object, it reads the
+// log index of the last change before it reads the object itself. If the object changes in between,
+// the command carries the older index, and the state machine rejects the command.
 func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	hash := a.origin.token
 	object := fsm.ObjToken(hash[:])
@@ -317,8 +278,10 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The user may have become a SecurityEngineer after the login. The SSO provider need not be in
-	// the read set, because any change to the provider revokes the token.
+	// A SecurityEngineer may use a token from a device code login only if the SSO provider's
+	// settings allow that. The login checked this too, but the user may have been given the role
+	// since. The provider's settings are not added to the read set, because any change to them
+	// revokes the token anyway.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
 		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {
@@ -346,11 +309,11 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 		TokenHash: hash, Expires: token.Expires, MaxExpires: token.MaxExpires, reads: reads,
 		private: envelope.EncodeClaims(private), Claims: claims, Issuer: token.Issuer, Binding: token.Binding,
 		privateHTTP: envelope.EncodeClaims(withProtocol(maps.Clone(private))),
-		budget:      g.callers.budget(token.Principal, g.limits),
+		limits:      g.limiter.Principal(token.Principal),
 	}, nil
 }
 
-// ObjPrincipal returns the store's object name for a user or workload.
+// ObjPrincipal returns the key under which the store tracks changes to a user or workload.
 func ObjPrincipal(p name.Principal) string {
 	if p.Kind == name.KindWorkload {
 		return fsm.ObjWorkload(p.Name)

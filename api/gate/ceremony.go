@@ -55,25 +55,28 @@ func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Bo
 	return apierror.New(hizov1.ReasonSuperseded)
 }
 
-// sendAccessNotice tells every user with a role that key holders have admitted a SecurityEngineer,
-// so that abuse of break-glass access is noticed. Clients show the notice once.
+// sendAccessNotice warns the caller that key holders have used break-glass access to enroll a new
+// SecurityEngineer. The warning helps to detect abuse. Only users with a role get it, and clients
+// show it once.
 func sendAccessNotice(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
 	a, _ := store.Access()
 	if len(roles) == 0 || a.Enrolled == 0 {
 		return
 	}
-	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // don't notify newer users, who may include the admitted engineer
+	// Do not warn users who were created after the break-glass access, such as the new
+	// SecurityEngineer.
+	if u, _ := store.User(who.Name); u.Created > a.Enrolled {
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",
-		time.UnixMilli(a.Enrolled).UTC().Format("2006-01-02 15:04Z"), FormatOperators(a.Operators))
+		time.UnixMilli(a.Enrolled).UTC().Format("2006-01-02 15:04Z"), FormatKeyHolders(a.KeyHolders))
 	_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only outside a gRPC call
 }
 
-// FormatOperators formats a list of key holders, identified by their share numbers.
-func FormatOperators(numbers []uint32) string {
+// FormatKeyHolders formats a list of key holders, identified by their share numbers.
+func FormatKeyHolders(numbers []uint32) string {
 	if len(numbers) == 1 {
-		return fmt.Sprintf("operator %d", numbers[0])
+		return fmt.Sprintf("key holder %d", numbers[0])
 	}
-	return "operators " + strings.Trim(strings.ReplaceAll(fmt.Sprint(numbers), " ", ", "), "[]")
+	return "key holders " + strings.Trim(strings.ReplaceAll(fmt.Sprint(numbers), " ", ", "), "[]")
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// Continuation returns a MAC which proves that the request next asks for another page of an already
-// audited query. The MAC is valid only for that request and the caller's token.
+// Continuation returns a MAC that the client sends back when it requests the next page of a query.
+// The MAC proves that the query was already audited. It is valid only for the given next-page
+// request and the caller's token.
 func (res *Result) Continuation(next proto.Message) ([]byte, error) {
 	return continuationOf(res.View, res.Caller.TokenHash, next)
 }
@@ -25,9 +26,10 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
-// Continue is like Do, for one page of a query. It overwrites c.Prepare. If continuation is valid
-// for the request, only a denial is audited; otherwise the call is audited as a new query. Call
-// Recheck before returning the page. Do not use Continue for calls that release secret values.
+// Continue is like Do, for one page of a paginated query. If the continuation argument is a valid
+// MAC from Result.Continuation, the query was already audited, so this call is audited only if it
+// is denied. Otherwise the call is audited as a new query. Continue overwrites c.Prepare. Call
+// Recheck before returning the page. Do not use Continue for calls that return secret values.
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
 	c.Prepare = func(a *Attempt) error {
 		want, err := continuationOf(a.View, a.Caller.TokenHash, request)
@@ -38,7 +40,8 @@ func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, cont
 	if err != nil || !c.AuditDenialsOnly {
 		return res, err
 	}
-	if err := g.node.VerifyLeader(ctx); err != nil { // a new leader may have revoked the permission
+	// if this node was deposed, it may have missed a revocation of the permission
+	if err := g.node.VerifyLeader(ctx); err != nil {
 		return nil, err
 	}
 	return res, nil

@@ -16,18 +16,20 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// verdict is the authorization decision for one subject, with its read set. It is immutable, and
-// shared by many calls.
+// verdict is the authorization decision for one action on one resource. It is immutable, because it
+// is cached and shared by many calls.
 type verdict struct {
 	decision          policy.Decision
 	granted           bool // copy of Subject.Granted
 	needsNoPermission bool
-	reads             []fsm.Read  // read set: token, principal, roles and, last, the policies
-	audit             fsm.Audit   // audit record for an allowed call, without its encrypted part
-	bind              []byte      // binds the encrypted part to the audit record
-	set               *policy.Set // nil if a hard-coded rule denied the call; see missing and subject
-	missing           string
-	subject           int // see denial.subject
+	reads             []fsm.Read // objects that the decision depends on; the policies are always last
+	audit             fsm.Audit  // audit record for an allowed call, without its encrypted part
+	bind              []byte     // associated data for encrypting the audit record's encrypted part
+	// set holds the policies that were evaluated. It is nil if a hard-coded rule denied the call,
+	// in which case the `missing` field holds the reason.
+	set     *policy.Set
+	missing string
+	subject int // 1-based index of the subject that the hard-coded rule denied; 0 means all
 }
 
 // verdictKey identifies a cached verdict. Verdicts with different audit records must have different
@@ -41,7 +43,7 @@ type verdictKey struct {
 	granted  bool
 }
 
-// evictCaller makes the next attempt authenticate the caller again.
+// evictCaller removes the caller from the cache, so that the next attempt authenticates it again.
 func (g *Gate) evictCaller(a *Attempt) { g.callers.drop(a.Caller.TokenHash) }
 
 // policies caches the compiled policy set, with the log index at which it was compiled.
@@ -52,9 +54,9 @@ type policies struct {
 	err   error
 	known bool
 
-	// verdicts caches the decisions of the current policy set. An entry is valid only while its
-	// read set is unchanged; Apply rejects a command with an outdated read set. Lookups do not need
-	// mu.
+	// verdicts caches the decisions of the current policy set. An entry is valid only while the
+	// objects that it depends on are unchanged. If a stale entry is used anyway, the state machine
+	// rejects the command. Lookups do not need mu.
 	verdicts cache[verdictKey, *verdict]
 }
 
@@ -73,10 +75,11 @@ func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 }
 
 // get returns the compiled policies, and recompiles them after a change. If any policy fails to
-// compile or has an invalid MAC, get fails closed, because that policy may contain a forbid
-// statement.
+// compile or has an invalid MAC, get returns an error. Skipping that policy would be unsafe,
+// because it may contain a forbid statement.
 func (p *policies) get(v View) (*policy.Set, uint64, error) {
-	index := v.Store.Index(fsm.ObjPolicies) // read the index before the policies; see identify
+	// read the index first, so that a concurrent policy change is detected later
+	index := v.Store.Index(fsm.ObjPolicies)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.known && p.index == index && !errors.Is(p.err, errTransient) {
@@ -103,7 +106,8 @@ func (v View) compilePolicies() (*policy.Set, error) {
 	return policy.Compile(sources)
 }
 
-// authorize evaluates the policies for every subject, and stores the read set in a.reads.
+// authorize evaluates the policies for every entry of a.Subjects. It stores the objects that the
+// decisions depend on in a.reads.
 func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 	verdicts := make([]*verdict, len(a.Subjects))
 	for i := range a.Subjects {
@@ -117,21 +121,22 @@ func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 	a.reads = verdicts[0].reads
 	for _, v := range verdicts[1:] {
 		if v.reads[len(v.reads)-1] != a.reads[len(a.reads)-1] {
-			return nil, ErrSuperseded // policies changed between two subjects
+			return nil, ErrSuperseded // the policies changed during the evaluation, so start over
 		}
 	}
 	return verdicts, nil
 }
 
-// Allows evaluates a subject so that Prepare can choose between subjects. It grants nothing: the
-// gate still authorizes the subjects that Prepare sets.
+// Allows reports whether the policies would allow an action on a resource. Call.Prepare can use it
+// to choose which subjects to request. It grants nothing: the gate still authorizes the subjects
+// that Prepare sets.
 func (g *Gate) Allows(a *Attempt, t Subject) bool {
 	v, err := g.decide(a, &t)
 	return err == nil && v.decision.Allowed
 }
 
-// AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like
-// Allows, it grants nothing.
+// AllowsSomeSecret reports whether the policies allow an action on at least one secret path in a
+// vault. Like Allows, it is only a query and grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
 	return err == nil && set.AllowsSomeSecret(a.policyRequest(&Subject{Action: action}), vault)
@@ -142,8 +147,9 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail,
 		granted: t.Granted,
 	}
-	// A cached verdict is valid only for the caller's current roles. authenticate has validated the
-	// caller's read set, so only the policies remain to be checked.
+	// Use a cached decision only if it was made for the same version of the caller's token and
+	// roles, and the policies have not changed since. The authenticate method has already checked
+	// that a.Caller is up to date.
 	if v := g.policies.verdicts.get(key); v != nil {
 		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], a.Caller.reads) && isCurrent(a.Store, v.reads[n:]) {
 			return v, nil
@@ -158,7 +164,9 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		q, before := a.policyRequest(t), decision
 		q.Action = t.Fallback
 		second := set.Decide(q)
-		if second.Allowed { // if both are denied, the original decision is the better explanation
+		// If the fallback action is denied too, keep the decision for the original action, which
+		// explains the denial better.
+		if second.Allowed {
 			decision = second
 		}
 		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime ||
@@ -203,8 +211,8 @@ func firstDenied(verdicts []*verdict) *verdict {
 	return nil
 }
 
-// denied returns the permission error for the caller. Return that error only after the denial is
-// audited.
+// denied returns the permission error for the client. The error must not be sent before the denial
+// is audited.
 func (v *verdict) denied(a *Attempt) error {
 	t, missing := a.Subjects[max(0, v.subject-1)], v.missing
 	for i := range a.Subjects {

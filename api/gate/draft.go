@@ -12,24 +12,24 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Draft is a decrypted version of a secret that is being edited into a new version. No release of
-// its values was audited, so they leave the draft only as ciphertext.
+// Draft is a decrypted version of a secret that is being edited into a new version. Opening a draft
+// is not audited as a read of the secret, so a Draft never exposes its values in plaintext.
 type Draft struct {
-	From fsm.Ref // source version, with its number resolved
+	From fsm.Ref // the version that the draft started from; its number is never 0 ("current")
 
 	view   View
 	value  map[string]secret.Bytes
 	asJSON []string
 }
 
-// OpenDraft decrypts a version for editing, and adds its secret to the read set. If the version
-// can't be read, the error has the reason NOT_FOUND, DELETED or DESTROYED. The caller must call
-// Wipe when done.
+// OpenDraft decrypts a version of a secret for editing. The gate retries the call if the secret
+// changes before the command is applied. If the version can't be read, the error has the reason
+// NOT_FOUND, DELETED or DESTROYED. The caller must call Wipe when done.
 func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
 	head, ok := a.Store.Secret(ref.Vault, ref.Path)
 	if !ok {
-		return nil, apierror.NotFound("there is no secret %s/%s: check the name, or create it with `hizo secret put`",
+		return nil, apierror.NotFound("secret %s/%s not found: check the name, or create it with `hizo secret put`",
 			ref.Vault, ref.Path)
 	}
 	ref.Version = cmp.Or(ref.Version, head.Current)
@@ -51,9 +51,10 @@ func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// IsFieldName reports whether field is a field name rather than a pasted secret. It is true if the
-// version is readable and has the field, and may be true if another version has it. Authorization
-// does not depend on the result.
+// IsFieldName reports whether the secret is known to have a field with the given name. Any other
+// text is unsafe to log, because it might be a secret value that a user pasted by mistake. The
+// result is true if the given version is readable and has the field. It may also be true if another
+// version has the field. Authorization does not depend on the result.
 func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	name := fieldName{ref.Vault, ref.Path, field}
 	if a.gate.fieldNames.get(name) == name { // a cache hit avoids decrypting the version again
@@ -105,7 +106,7 @@ func (d *Draft) Unset(field string) bool {
 	return ok
 }
 
-// Encrypt encrypts the draft for another version of its secret.
+// Encrypt encrypts the draft as the given version of the same secret.
 func (d *Draft) Encrypt(vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
 	marked := maps.Clone(d.value)
 	for _, field := range d.asJSON {

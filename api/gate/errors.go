@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// actionPhrases describes the common actions in denials. Other actions appear under their Cedar id.
+// actionPhrases holds the wording that denial messages use for common actions. Other actions appear
+// under the name that they have in policies.
 var actionPhrases = map[policy.Action]string{
 	policy.Reveal:       "reveal",
 	policy.Inject:       "inject",
@@ -27,7 +28,8 @@ var actionPhrases = map[policy.Action]string{
 	policy.Connect:      "connect to",
 }
 
-// describeAction returns the words that follow "cannot" in a denial. object may be empty.
+// describeAction returns the words that follow "cannot" in a permission error, such as "delete
+// ml/db". The object argument may be empty.
 func describeAction(action policy.Action, object string) string {
 	phrase, ok := actionPhrases[action]
 	switch {
@@ -42,7 +44,8 @@ func describeAction(action policy.Action, object string) string {
 }
 
 // nameObject adds the kind and name of the object to a NOT_FOUND or EXISTS error that has no
-// message. This discloses nothing, because the caller was authorized for all subjects.
+// message. This leaks no information, because the caller is authorized for every resource in the
+// call.
 func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error {
 	if !apierror.LacksObject(err) {
 		return err
@@ -68,18 +71,21 @@ func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error 
 	return apierror.WithObject(err, strings.Join(objects, " or "))
 }
 
-// describeObject returns the kind and name of a subject's object. It assumes that a secret exists,
-// so what is missing is its version.
+// describeObject returns the kind and name of a subject's object, for an error message. For a
+// secret, it assumes that the secret itself exists, and describes the requested version as the
+// missing object.
 func describeObject(t Subject) string {
 	switch kind := t.Resource.Kind(); {
 	case kind == "secret" && strings.HasPrefix(string(t.Action), "rotation."):
 		return "rotation of secret " + t.Name
 	case kind == "secret":
 		return "requested version of secret " + t.Name
-	case t.Action == policy.Connect, t.Action == policy.UpstreamCheck: // see grant.UpstreamUse.RecordRelease
+	// For these actions, t.Name names the secret or lease role that provides the upstream server's
+	// credential. See grant.UpstreamUse.RecordRelease.
+	case t.Action == policy.Connect, t.Action == policy.UpstreamCheck:
 		return "upstream credential " + t.Name
 	case kind != "":
 		return kind + " " + t.Name
 	}
-	return strings.Replace(t.Name, "/", " ", 1) // KIND/NAME, such as user/alice or issuer/ci
+	return strings.Replace(t.Name, "/", " ", 1) // turns "user/alice" into "user alice"
 }

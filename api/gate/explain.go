@@ -12,11 +12,12 @@ import (
 // Explanation describes how the gate would decide a request, and why.
 type Explanation struct {
 	policy.Explanation
-	Only []string // for an injection of a whole secret: the allowed references, if only some are allowed
+	Only []string // if only parts of the requested secret may be injected, the references to those parts
 }
 
 // Explain reports how the gate would now decide a request by principal p, and which policies would
-// determine the result. The pipeline argument is the pipeline that p would run as, or empty.
+// determine the result. The pipeline argument names the pipeline that p would be running, and may
+// be empty.
 func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
 	set, _, err := a.gate.policies.get(a.View)
 	if err != nil {
@@ -32,7 +33,7 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	}
 	run.MarkGranted(&t)
 	question := a.policyRequest(&t)
-	if p != a.Caller.Principal { // the login method of another principal is unknown
+	if p != a.Caller.Principal { // another principal's login method and claims are unknown, so omit them
 		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
 	}
 	e := Explanation{Explanation: set.Explain(question)}

@@ -3,11 +3,12 @@
 //	authenticate → authorize → (encrypt) → record in the log → apply → release
 //
 // A service describes its request in a Call. The service never sees a token, makes an authorization
-// decision, or writes to the log itself, and it decrypts only the ciphertexts that Apply has
-// released. To derive one secret version from another it uses a Draft, which exposes no plaintext.
+// decision, or writes to the Raft log itself. It decrypts only the ciphertexts that the state
+// machine returns for an audited call. To derive one secret version from another, it uses a Draft,
+// which exposes no plaintext.
 //
-// A crash before the command is in the log has no effect. After that point the call is audited, and
-// the client may or may not have received a response.
+// If the node crashes before the call's command is in the Raft log, the call has no effect. If it
+// crashes later, the call is audited, whether or not the client received a response.
 package gate
 
 import (
@@ -19,19 +20,20 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// maxAttempts limits how often the gate tries a call. It retries if the read set has changed.
+// maxAttempts is the maximum number of times that the gate tries a call. The gate tries again if an
+// object that the decision depends on (the read set) has changed.
 const maxAttempts = 3
 
 // followerLag is the maximum time that a call waits for a follower to catch up with the leader.
@@ -50,7 +52,8 @@ type Node interface {
 
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error)
-	ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits via the leader; works on any node
+	// commits the command through the leader; can be called on any node
+	ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 }
 
 // Config configures a Gate.
@@ -60,26 +63,19 @@ type Config struct {
 	Clock         func() time.Time
 	Logger        *slog.Logger
 	Tracer        Tracer               // nil disables tracing
-	KnownNetworks *limit.KnownNetworks // networks with a recent authenticated call
-	// optional callback for a token that proves valid after ReadToken failed to find it
+	KnownNetworks *limit.KnownNetworks // client networks that recently made an authenticated call
+	// OnAuthenticated, if set, is called when a token proves valid although the preliminary check
+	// in ReadToken did not find it.
 	OnAuthenticated func(ctx context.Context)
-	Limits          Limits
+	RateLimits      ratelimit.Config
 
 	Metrics prometheus.Registerer // nil disables metrics
-}
-
-// Limits are the gate's rate limits.
-type Limits struct {
-	Principal limit.Rate          // request rate per principal
-	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
-	Denials   limit.Rate          // rate of individually audited denials per principal; the rest are aggregated
-	Anonymous limit.LimiterConfig // rate limits for unauthenticated requests
 }
 
 // Gate authenticates, authorizes and audits client calls. It is safe for concurrent use.
 type Gate struct {
 	node            Node
-	limits          Limits
+	limiter         *ratelimit.Limiter
 	clock           func() time.Time
 	log             *slog.Logger
 	callers         *callers
@@ -96,11 +92,19 @@ type Gate struct {
 // New returns a gate. The caller must start Run in a goroutine.
 func New(c Config) *Gate {
 	return &Gate{
-		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
-		fieldNames: &cache[fieldName, fieldName]{limit: fieldNamesBytes},
-		federation: c.Federation, throttle: newAuditThrottle(c.Limits, c.KnownNetworks), metrics: newMetrics(c.Metrics),
-		tracer: c.Tracer, onAuthenticated: c.OnAuthenticated,
-		knownNetworks: c.KnownNetworks,
+		node:            c.Node,
+		limiter:         ratelimit.New(c.RateLimits, c.KnownNetworks),
+		clock:           c.Clock,
+		log:             c.Logger,
+		callers:         &callers{limit: callersBytes},
+		policies:        newPolicies(),
+		fieldNames:      &cache[fieldName, fieldName]{limit: fieldNamesBytes},
+		federation:      c.Federation,
+		throttle:        &auditThrottle{pending: make(map[countKey]*tally)},
+		knownNetworks:   c.KnownNetworks,
+		metrics:         newMetrics(c.Metrics),
+		tracer:          c.Tracer,
+		onAuthenticated: c.OnAuthenticated,
 	}
 }
 
@@ -111,7 +115,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	var request [16]byte
 	counted := false
 	for n := range maxAttempts {
-		if c.AllowFollower { // a follower forwards the audit record to the leader
+		if c.AllowFollower { // a follower needs a leader to commit the call's audit record
 			if _, known := g.node.Leader(); !known {
 				return nil, apierror.New(hizov1.ReasonBehind)
 			}
@@ -134,7 +138,9 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 		a.RequestID = request
 		if err := g.prepare(ctx, c, a); err != nil {
 			g.countForged(a, err)
-			if c.AuditDenialsOnly { // nothing is committed, so leadership must be confirmed explicitly
+			// Other calls notice a leader change when their commit fails. This call commits
+			// nothing, so check explicitly that this node is still the leader.
+			if c.AuditDenialsOnly {
 				if lost := g.confirmLead(ctx); lost != nil {
 					return nil, lost
 				}
@@ -142,7 +148,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 			return nil, err
 		}
 		if n == 0 {
-			if err := g.limit(a, a.Caller.budget.all); err != nil {
+			if err := g.limit(a, a.Caller.limits.AllowRequest); err != nil {
 				return nil, err
 			}
 			sendAccessNotice(ctx, a.Store, a.Caller.Principal, a.Caller.Roles)
@@ -157,8 +163,9 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Read is like Do, for a call whose response is read from the store after its audit record is
-// applied. If the read set changes while collect runs, the gate discards the response and repeats
+// Read is like Do, for a call whose response is read from the store. It runs the collect function
+// to build the response after the call's audit record is applied. If an object that the
+// authorization depends on changes while collect runs, the gate discards the response and repeats
 // the call, with a new audit record.
 func Read[T any](ctx context.Context, g *Gate, c *Call, collect func(res *Result) (T, error)) (T, error) {
 	var none T
@@ -190,7 +197,9 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 		if err := g.prepare(ctx, c, a); err != nil {
 			return nil, err
 		}
-		if !c.AllowFollower && a.Now >= a.Caller.Expires { // outside Recheck, Apply checks the token's expiry
+		// The state machine normally checks the token's expiry when it applies a command. Recheck
+		// submits no command, so check the expiry here.
+		if !c.AllowFollower && a.Now >= a.Caller.Expires {
 			return nil, g.rejectUnauthenticated(ctx, res.origin)
 		}
 		verdicts, err := g.authorize(a)
@@ -209,9 +218,9 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Validity returns the conditions under which the result of Recheck stays valid on an unsealed
-// node: the read set is unchanged, and cluster time is before until (Unix milliseconds). until is 0
-// if a policy depends on the time.
+// Validity tells how long the result of Recheck may be reused on an unsealed node. The result stays
+// valid while the objects in readSet are unchanged and cluster time is before `until` (Unix
+// milliseconds). If a policy depends on the time, `until` is 0.
 func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	if a.timed {
 		return a.readSet(), 0
@@ -219,7 +228,8 @@ func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	return a.readSet(), a.Caller.Expires
 }
 
-// Allows evaluates another subject for the caller, without auditing it.
+// Allows reports whether the caller is allowed to perform the action that t describes. The check is
+// not audited.
 func (a *Attempt) Allows(t Subject) (bool, error) {
 	t.Granted = a.run != nil && a.run.grants(&t)
 	v, err := a.gate.decide(a, &t)
@@ -236,8 +246,8 @@ func (g *Gate) RecordInternal(ctx context.Context, audit fsm.Audit, body fsm.Bod
 	return err
 }
 
-// newAttempt starts an attempt on the leader's view, or on the local view if the call allows a
-// follower.
+// newAttempt starts an attempt with this node's current state. Unless the call may be served by a
+// follower, it fails if this node is not the leader.
 func (g *Gate) newAttempt(c *Call, from origin) (*Attempt, error) {
 	get := g.leaderView
 	if c.AllowFollower {
@@ -250,7 +260,8 @@ func (g *Gate) newAttempt(c *Call, from origin) (*Attempt, error) {
 	return &Attempt{View: v, gate: g, origin: from, Now: g.now(v.Store)}, nil
 }
 
-// prepare authenticates the caller, and determines the subjects of the call.
+// prepare authenticates the caller, and determines which actions and resources the call must be
+// authorized for.
 func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 	a.forLeaseHolders, a.confirmed = c.ForLeaseHolders, a.needsSignature(ctx)
 	if a.Caller, err = g.authenticate(ctx, a); err != nil {
@@ -260,7 +271,8 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 		a.Subjects = []Subject{OnIdentity(c.Self, a.Caller.Principal)}
 	}
 	if c.Prepare != nil {
-		// joining repeated headers deliberately yields an invalid name
+		// Repeated headers are joined with commas. The result is not a valid pipeline name, so such
+		// a call is rejected.
 		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",")
 		if err := c.Prepare(a); err != nil {
 			return err
@@ -274,17 +286,17 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 
 // limit charges a call to one of the caller's rate limiters. If the limit is exceeded, it counts
 // the rejection and returns an error.
-func (g *Gate) limit(a *Attempt, budget *rate.Limiter) error {
-	wait, ok := allow(budget, g.clock())
-	if ok {
-		return nil
+func (g *Gate) limit(a *Attempt, allow func(now time.Time) error) error {
+	err := allow(g.clock())
+	if err != nil {
+		g.throttle.countRateLimited(a, fsm.Failed)
+		g.metrics.rateLimited.Inc()
 	}
-	g.throttle.countRateLimited(a, fsm.Failed)
-	g.metrics.rateLimited.Inc()
-	return apierror.RateLimited(wait)
+	return err
 }
 
-// ErrSuperseded makes the gate start another attempt, because the read set has changed.
+// ErrSuperseded makes the gate start another attempt, because an object that the decision depends
+// on has changed.
 var ErrSuperseded = errors.New("superseded")
 
 // runAttempt authorizes a call, and commits its command with the audit records.
@@ -307,7 +319,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		return !v.needsNoPermission
 	}) {
 		a.counted = true
-		if err := g.limit(a, a.Caller.budget.self); err != nil {
+		if err := g.limit(a, a.Caller.limits.AllowSelfService); err != nil {
 			return nil, err
 		}
 	}
@@ -348,7 +360,8 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		return nil, err
 	}
 	if result.Duplicate && !c.NoReplay && !isCurrent(a.Store, cmd.Reads) {
-		g.evictCaller(a) // Apply replayed a stored result without checking the read set
+		// the state machine skips its staleness check for a duplicate request, so reauthorize
+		g.evictCaller(a)
 		return nil, ErrSuperseded
 	}
 	return a.newResult(result), nil
@@ -361,9 +374,9 @@ func (a *Attempt) newResult(result fsm.Result) *Result {
 	}
 }
 
-// isReplay reports whether a call is a retry for which Apply will replay the stored result.
-// Building the command body again may fail, for example if the first try removed the variable that
-// the request names. Apply ignores the body of such a retry, so any body will do.
+// isReplay reports whether a call is a retry of a request that was already applied. The state
+// machine then returns the stored result and ignores the command's body, so an error from Call.Body
+// can be ignored. Such errors are common: for example, a retried delete no longer finds the object.
 func (g *Gate) isReplay(c *Call, a *Attempt) bool {
 	return c.Mutation != nil && !c.NoReplay && a.IsRetry()
 }
@@ -386,7 +399,7 @@ func (g *Gate) propose(ctx context.Context, c *Call, a *Attempt, cmd fsm.Command
 	return g.node.ProposeAfter(ctx, cmd, a.Ordering.Enqueued)
 }
 
-// checkResult converts the result of Apply to an error, and CodeOK to nil.
+// checkResult converts the state machine's result to an error. It returns nil for CodeOK.
 func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 	switch result.Code {
 	case fsm.CodeSuperseded:
@@ -394,7 +407,9 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 		return ErrSuperseded
 	case fsm.CodeExpired:
 		if token, ok := a.Store.Token(a.origin.token[:]); ok && a.Store.Time() < token.Expires {
-			return ErrSuperseded // the token is valid, so an object in the command has expired
+			// The token is still valid, so some other object that the command uses has expired.
+			// Start another attempt.
+			return ErrSuperseded
 		}
 		return apierror.New(hizov1.ReasonUnauthenticated)
 	}
@@ -404,9 +419,9 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 // auditTimeout is how long an audit record may take to commit after the client has disconnected.
 const auditTimeout = 10 * time.Second
 
-// auditContext returns a context that outlives ctx by auditTimeout. A client must not be able to
-// suppress an audit record by disconnecting, because it may have inferred the decision from the
-// timing.
+// auditContext returns a context that outlives ctx by auditTimeout, so that a client can't prevent
+// an audit record by disconnecting. The record matters even if no response is sent, because the
+// client may have inferred the decision from the timing.
 func auditContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(auditTimeout, cancel) })
@@ -421,7 +436,7 @@ func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 	}
 	g.throttle.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: fsm.Failed,
-		detail: "not carried out: the client hung up",
+		detail: "not applied: the client disconnected",
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
@@ -439,15 +454,15 @@ func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	for i := range a.Subjects {
 		g.metrics.countDenial(a.Subjects[i].Action)
 	}
-	if !g.throttle.allowRecord(a, fsm.Denied) {
-		return apierror.RateLimited(g.limits.Denials.Every)
+	if err := g.limitDenials(a, fsm.Denied); err != nil {
+		return err
 	}
 	audits, err := g.buildDenials(c, a, verdicts, why)
 	if err != nil {
 		return err
 	}
 	if err := g.record(ctx, c, a, audits); err != nil {
-		return err // never disclose a decision that was not audited
+		return err // the audit failed, so the client must not learn of the denial
 	}
 	return why.denied(a)
 }
@@ -466,20 +481,20 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	if errors.Is(why, ErrSuperseded) {
 		return why
 	}
-	if !g.throttle.allowRecord(a, fsm.Failed) {
-		return apierror.RateLimited(g.limits.Denials.Every)
+	if err := g.limitDenials(a, fsm.Failed); err != nil {
+		return err
 	}
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
 		return err
 	}
 	for i := range audits {
-		// Audit only the error's reason code, which comes from a fixed set. For an invalid request,
-		// both the error message and the detail may quote user input.
+		// Audit only the error's reason code, which comes from a fixed set. If the request is
+		// invalid, also drop the record's detail text, because it may quote user input.
 		if reason == hizov1.ReasonInvalid {
 			audits[i].Detail = a.withPipeline("")
 		}
-		audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not carried out: "+reason)
+		audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not applied: "+reason)
 	}
 	if err := g.record(ctx, c, a, audits); err != nil {
 		return err
@@ -502,27 +517,28 @@ func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Aud
 	return g.checkResult(a, result)
 }
 
-// awaitToken waits briefly for a follower to apply a login that the client has just made on the
-// leader.
+// awaitToken waits briefly until the caller's token has been replicated to this follower. The
+// client may have just logged in on the leader.
 func (g *Gate) awaitToken(ctx context.Context, a *Attempt) {
 	if !a.origin.hasToken || g.node.IsLeader() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	// index 0 means that the token does not exist yet
+	// A Read with Index 0 says that the object does not exist, so this waits until the token
+	// appears.
 	a.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(a.origin.token[:])})
 }
 
-// catchUp waits until a follower has applied the log up to result.Index, so that the next attempt
-// does not use stale state again.
+// catchUp is called after a follower's decision was rejected as stale. It waits until the follower
+// has applied the log up to result.Index, so that the next attempt uses newer state.
 func (g *Gate) catchUp(ctx context.Context, c *Call, a *Attempt, result fsm.Result) {
 	if !c.AllowFollower || result.Code != fsm.CodeSuperseded {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	_ = a.Store.WaitApplied(ctx, result.Index) // the next attempt reports any failure
+	_ = a.Store.WaitApplied(ctx, result.Index) // if the wait fails, the next attempt reports the problem
 }
 
 // confirmLead returns an error if this node wrongly believes that it is the leader.

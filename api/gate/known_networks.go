@@ -2,15 +2,16 @@ package gate
 
 import "github.com/hizo/hizo/fsm"
 
-// loginsWithin is the maximum number of recent audit records that learnLogins reads per call. A
-// busy cluster writes more records than that between two calls. That is harmless: a network that
-// logs in often enough to exhaust the budget for unauthenticated clients soon appears in the
-// sample.
+// loginsWithin is the maximum number of recent audit records that learnLogins reads per call. On a
+// busy cluster, learnLogins therefore misses some logins. That is harmless. Marking a network as
+// known only matters if it logs in often enough to hit the rate limits for unknown networks, and
+// then one of its logins is soon seen.
 const loginsWithin = 256
 
-// learnLogins scans the audit log for logins, and marks their source networks as known. The
-// argument is the first sequence number to scan, and the result is the argument for the next call.
-// Followers learn of logins only this way, because they redirect logins to the leader.
+// learnLogins scans the audit log for logins, and marks their source networks as known, which gives
+// them priority in rate limiting. Followers learn of logins only this way, because the leader
+// handles all logins. The scan starts at the given sequence number, and learnLogins returns the
+// number at which the next scan should start.
 func (g *Gate) learnLogins(from uint64) uint64 {
 	v, err := g.localView()
 	if err != nil {

@@ -11,17 +11,17 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FindLink returns a one-time link that is still valid for one of the given uses. The link's User
-// is never empty. The creator of a link knows its code, so the link is invalid once the creator is
-// no longer an enabled SecurityEngineer. Any change to the creator's user record invalidates the
-// link permanently.
+// FindLink returns the one-time link with the given hash, if it is still valid for one of the given
+// uses. The link's User is never empty. The link's creator knows its secret code and could use it,
+// so the link is valid only while the creator is an enabled SecurityEngineer. Any change to the
+// creator's user record invalidates the link permanently.
 func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	a.DependOn(fsm.ObjLink(hash))
 	l, ok := a.Store.Link(hash)
 	if !ok || l.Remaining()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
-	l.Hash = hash // a link copied from another storage key must fail the MAC check
+	l.Hash = hash // bind the MAC check to the requested hash, so that a copy of another link's record fails
 	if err := a.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
 		return fsm.Link{}, false, err
 	}
@@ -36,8 +36,8 @@ func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error)
 	return l, a.Store.LinkValid(l, l.User), nil
 }
 
-// IsEngineer reports whether a principal is an enabled SecurityEngineer. It adds the objects that
-// it checks to the read set.
+// IsEngineer reports whether a principal is enabled and has the SecurityEngineer role. The gate
+// retries the call if either fact changes before the command is applied.
 func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 	a.DependOn(ObjPrincipal(p))
 	a.DependOn(fsm.ObjRoles(p.String()))
@@ -48,8 +48,8 @@ func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 	return slices.Contains(roles, policy.SecurityEngineer), err
 }
 
-// firstUser returns the oldest user, provided that the user still has the role granted at
-// enrollment.
+// firstUser returns the name of the oldest user, if that user still has a role that was granted by
+// an enrollment code. Otherwise it returns "".
 func firstUser(store *fsm.Store) string {
 	users := store.Users()
 	for _, u := range users {
@@ -64,7 +64,7 @@ func firstUser(store *fsm.Store) string {
 }
 
 // GetLink is like FindLink, for an unauthenticated caller. The call is not audited, but an invalid
-// code is counted like an invalid token.
+// link is rate limited and counted like an invalid token.
 func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {

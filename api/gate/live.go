@@ -12,12 +12,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LiveView is a page of the web UI that repeats its queries whenever the state changes. Its first
-// call is audited, with the name of the page. Later calls are authorized as usual, but only the
-// first denial of each action is audited. They must use the same token, and can neither change
-// anything nor release a value.
+// LiveView represents a page of the web UI that repeats its queries whenever the state changes. Its
+// first call is audited, with the name of the page. Later calls are authorized as usual but not
+// audited, except for the first denial of each action. All calls must use the same token, and must
+// neither change state nor return a secret value.
 //
-// Only code in this process can create a LiveView; no request header can.
+// Only server code can create a LiveView, so a client can't use one to avoid being audited.
 type LiveView struct {
 	screen, address string
 	opened          atomic.Pointer[Result] // result of the first call; set once its audit record has committed
@@ -55,7 +55,8 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 		}
 		return res, err
 	}
-	if a.Now >= a.Caller.Expires { // nothing is committed, so Apply won't check the token's expiry
+	// this call submits no command, so the state machine won't check the expiry
+	if a.Now >= a.Caller.Expires {
 		return nil, apierror.New(hizov1.ReasonUnauthenticated)
 	}
 	verdicts, err := g.authorize(a)
@@ -68,7 +69,7 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 			return nil, v.denied(a)
 		}
 		_, err := g.runAttempt(ctx, c, a)
-		if err == nil { // the permission was just granted
+		if err == nil { // the permission was granted since the check above, so start over
 			return nil, ErrSuperseded
 		}
 		if apierror.From(err).Reason == hizov1.ReasonPermissionDenied {
@@ -82,8 +83,8 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 	return a.newResult(fsm.Result{}), nil
 }
 
-// Changed returns a channel that is closed at the next change of the state. It is nil before the
-// first call.
+// Changed returns a channel that is closed at the next change of the cluster's state. It returns
+// nil until the page's first query has completed.
 func (l *LiveView) Changed() <-chan struct{} {
 	if res := l.opened.Load(); res != nil {
 		return res.Store.Changed()
@@ -95,11 +96,12 @@ func (l *LiveView) Changed() <-chan struct{} {
 const confirmWait = 5 * time.Second
 
 // ConfirmLeader returns an error unless this node is still the leader. Call it before sending an
-// update, because a new leader may have revoked the permission.
+// update to the browser, because a deposed leader may have missed a revocation of the user's
+// permission.
 func (l *LiveView) ConfirmLeader(ctx context.Context) error {
 	res := l.opened.Load()
 	if res == nil {
-		return nil // no unaudited read has happened yet
+		return nil // no call has completed yet, so there is nothing to confirm
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()

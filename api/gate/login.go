@@ -31,9 +31,11 @@ const (
 	MethodEnrollment  = "enrollment"
 	MethodOIDC        = "oidc"
 	MethodSPIFFE      = "spiffe"
-	MethodSSO         = "sso"    // a person, at the identity provider, in the web page
-	MethodDevice      = "device" // the same by a device code, which somebody else may have asked for
-	MethodLink        = "link"
+	MethodSSO         = "sso" // single sign-on through the web UI
+	// MethodDevice is single sign-on through the OAuth device flow. It can be phished: the user may
+	// approve a code that someone else requested.
+	MethodDevice = "device"
+	MethodLink   = "link"
 )
 
 var loginMethods = []string{
@@ -50,28 +52,31 @@ type Login struct {
 	// Certificate is the hash of the client certificate's key, for MethodCertificate. Revoking the
 	// certificate revokes the token.
 	Certificate []byte
-	SecretID    []byte // hash of a multi-use secret id; revoking it revokes the token
+	SecretID    []byte // hash of the multi-use secret ID, if any; revoking that ID revokes the token
 	NotAfter    int64  // latest expiry of the token, including renewals, in Unix milliseconds; 0: no limit
 	// CredentialExpiry tells the client when its login credential expires, in Unix milliseconds. 0
 	// means unknown.
 	CredentialExpiry int64
-	// Mutation is the request message of a login that consumes a one-time credential. Such a login
-	// is deduplicated by its request id. If Mutation is nil, the login may be repeated.
+	// Mutation is the request message if the login consumes a one-time credential. The cluster then
+	// uses the request ID to recognize retries. Mutation is nil for logins that can safely be
+	// repeated.
 	Mutation proto.Message
-	// Verify reports whether the caller has proven to be the owner of the account. It calls
-	// DependOn for everything that it reads.
+	// Verify reports whether the caller has proven to be the owner of the account. It must call
+	// Attempt.DependOn for every stored object that it reads.
 	Verify func(ctx context.Context, a *Attempt) (bool, error)
-	// CheckUnused is an optional check for one-time credentials that runs after Verify succeeds. It
-	// returns the code with which Apply would reject a new login, or fsm.CodeOK.
+	// CheckUnused, if set, checks that a one-time credential is still usable. It runs after Verify
+	// succeeds. It returns fsm.CodeOK, or the code with which the state machine would reject the
+	// login.
 	CheckUnused func(a *Attempt) fsm.Code
 	// Body builds the command that stores the token. If it is nil, the gate uses fsm.Login.
 	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
 
-	// Verify sets the following fields for logins through an identity provider.
+	// For logins through an identity provider, the Verify function sets the following fields.
 	Proof        *federation.Proof
-	DenialReason string            // why the identity was rejected; from a fixed set of strings
-	DenialError  error             // error to return if DenialReason is set; defaults to errFederated
-	Claims       map[string]string // extra claims for the encrypted part of the audit record
+	DenialReason string // why the identity was rejected; from a fixed set of strings
+	// returned to the client if DenialReason is set; defaults to errFederated()
+	DenialError error
+	Claims      map[string]string // extra claims for the encrypted part of the audit record
 }
 
 // errLogin is the error for every failed login. It does not disclose whether the account exists.
@@ -128,15 +133,15 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// BeginLogin returns an attempt with the leader's view of the state, for a login that takes several
-// calls. The attempt has no caller, and is not audited.
+// BeginLogin gives the early steps of a multi-step login, such as single sign-on, access to the
+// leader's state. The returned attempt has no authenticated caller, and is not audited.
 func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
-// limitLogin applies the login rate limit. Only password logins also have a per-account limit,
-// because only passwords can be guessed. Other credentials have 256 random bits, and a per-account
-// limit would lock out a fleet of machines that share a workload.
+// limitLogin applies the login rate limit. Password logins also have a per-account limit, because
+// passwords can be guessed. Other logins have no per-account limit: their credentials have 256
+// random bits, and the limit would lock out a fleet of machines that log in as the same workload.
 func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	guessed := l.Account
 	if l.Method != MethodPassword {
@@ -163,25 +168,29 @@ func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 }
 
 // rejectLogin audits a failed login, and then returns its error. After a few failures from one
-// network, further failures are only counted.
+// network, further failures are only counted, and get no audit records of their own.
 func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.metrics.countLogin(l.Method, "failure")
-	refusal := errLogin()
+	rejection := errLogin()
 	if l.DenialReason != "" {
-		refusal = cmp.Or(l.DenialError, errFederated())
+		rejection = cmp.Or(l.DenialError, errFederated())
 	}
-	if !g.throttle.failures.Allow(a.origin.addr, "").OK {
+	if !g.limiter.MayAuditFailedLogin(a.origin.addr) {
 		g.throttle.count(countKey{
 			principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail(),
 		}, a.origin.addr, l.Account.String())
-		if err := g.confirmLead(ctx); err != nil { // nothing is committed, so leadership must be confirmed explicitly
+		// Nothing is committed on this path, so check explicitly that this node is still the leader
+		// and its state is current.
+		if err := g.confirmLead(ctx); err != nil {
 			return err
 		}
-		return refusal
+		return rejection
 	}
 	resource, reads := knownAccount(a.Store, l.Account.String()), a.readSet()
 	if resource != l.Account.String() {
-		reads = nil // the read set contains the submitted name, which may be a password
+		// Drop the read set, because it would put the unknown account name into the Raft log. The
+		// name may be a password that was typed into the wrong field.
+		reads = nil
 	}
 	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
 	if err != nil {
@@ -195,10 +204,10 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	if err := loginResult(result); err != nil {
 		return err
 	}
-	return refusal
+	return rejection
 }
 
-// detail returns the audit detail for a failed login.
+// detail returns the detail text for the audit record of a failed login.
 func (l *Login) detail() string {
 	if l.DenialReason == "" {
 		return l.Method
@@ -207,8 +216,9 @@ func (l *Login) detail() string {
 }
 
 // limitSpent throttles logins with a used or expired one-time credential, like other failed logins.
-// The first few such logins from a network reach Apply, which rejects and audits each one.
-// limitSpent only counts the rest, and returns the error that Apply would return.
+// The first few such logins from a network go on to the state machine, which rejects and audits
+// each one. Further such logins are only counted, and limitSpent itself returns the error that the
+// state machine would return.
 func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if l.CheckUnused == nil {
 		return nil
@@ -220,7 +230,7 @@ func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if first, retry := a.Store.RequestResult(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
 		return nil
 	}
-	if g.throttle.failures.Allow(a.origin.addr, "").OK {
+	if g.limiter.MayAuditFailedLogin(a.origin.addr) {
 		return nil
 	}
 	g.throttle.count(countKey{

@@ -27,28 +27,31 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A web session sends a call that needs a passkey signature twice. The server answers the first
-// call with a challenge, and the second call carries the signature of that challenge.
+// The web UI sends a call twice if the call needs a passkey signature. The server responds to the
+// first call with a challenge, and the second call carries the signature of that challenge.
 
 const (
-	signatureTTL  = 3 * time.Minute // maximum time between the challenge and the signed call
-	signatureSkew = time.Minute     // allowed clock skew of the previous leader
-	maxReason     = 1024            // in bytes
+	signatureTTL = 3 * time.Minute // maximum time between the challenge and the signed call
+	// signatureSkew is how far in the future a challenge's timestamp may be. The challenge may come
+	// from a previous leader whose clock was ahead.
+	signatureSkew = time.Minute
+	maxReason     = 1024 // maximum length of the user's justification, in bytes
 )
 
-// namingFields are the request fields that a signed statement shows in plaintext. They never
-// contain a secret value.
+// namingFields are the request fields that appear in plaintext in the statement that a passkey
+// signs. They never contain a secret value.
 var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint",
 	"enable", "lift",
 }
 
-// signable captures a request for passkey signing, before the service wipes the secret values in
-// it. All attempts of a call share one signable.
+// signable holds the parts of a request that a passkey signs. They are captured before the service
+// runs, because the service wipes the secret values in the request. All attempts of a call share
+// one signable.
 type signable struct {
 	digest       [sha256.Size]byte
 	subjectNames map[string]string
-	spent        bool // whether this call has already consumed its signature
+	spent        bool // whether this call has already marked its one-time signature as used
 }
 
 type signableKey struct{}
@@ -62,7 +65,7 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 	}
 	body, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		return ctx // checkWebSession rejects the call
+		return ctx // checkWebSession will reject the call, because the context has nothing to sign
 	}
 	defer clear(body)
 	s := &signable{digest: sha256.Sum256(body), subjectNames: map[string]string{}}
@@ -75,17 +78,19 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 	return context.WithValue(ctx, signableKey{}, s)
 }
 
-// signature is the verified signature of an attempt.
+// signature holds the verified passkey signature of a call.
 type signature struct {
 	request   *signable
 	id        [16]byte // request id
 	challenge []byte
 	reason    string
-	claims    []byte // claims for the encrypted part of the first audit record
+	// encoded proof of the signature, for the encrypted part of the call's first audit record
+	claims []byte
 }
 
-// needsSignature reports whether a call requires a passkey signature. Policies see that as
-// context.confirmed, so users are prompted only for calls that would be allowed.
+// needsSignature reports whether a call requires a passkey signature. Policies see the result as
+// context.confirmed, even before the user has signed. That way the gate can authorize the call
+// first, and ask for a signature only if the call would be allowed.
 func (a *Attempt) needsSignature(ctx context.Context) bool {
 	if a.origin.web == "" {
 		return false
@@ -94,8 +99,9 @@ func (a *Attempt) needsSignature(ctx context.Context) bool {
 	return webRuleOf(method) == webSigned
 }
 
-// checkWebSession applies the rules for web sessions to a call that the policies allow. It sets
-// a.signed.
+// checkWebSession applies the extra restrictions for calls from the web UI, after the policies have
+// allowed the call. If the call needs a passkey signature, it verifies the signature and stores it
+// in a.signed.
 func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	if a.origin.web == "" {
 		return nil
@@ -143,8 +149,8 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	return nil
 }
 
-// verifySignature checks that a passkey of the caller has signed a statement, and sets the
-// statement's time to the signed one.
+// verifySignature checks that one of the caller's passkeys has signed a statement. It sets the
+// statement's time to the time in the signed challenge.
 func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof string, err error) {
 	user := a.Caller.Principal.Name
 	a.DependOn(fsm.ObjPasskeys(user))
@@ -178,22 +184,26 @@ func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof stri
 	return p.String(), nil
 }
 
-// consumeSignature prevents the replay of a signature, even after a leader change. A mutation needs
-// no extra step, because the signature covers its request id. For other calls, consumeSignature
-// first commits a log entry; if the leader fails after that, the user must sign again.
+// consumeSignature ensures that a passkey signature is used only once, even across a leader change.
+// A mutation needs no extra step: the signature covers its request id, and the cluster applies each
+// request id only once. For other calls, consumeSignature commits a log entry that marks the
+// signature as used. If the leader fails after that commit, the user must sign again.
 func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
 	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {
 		return nil
 	}
-	id := [16]byte(s.challenge[2:]) // UUIDv7 layout: a 48-bit timestamp, then the hash
+	// Derive a request ID from the challenge. Like a UUIDv7, the ID starts with a 48-bit timestamp.
+	id := [16]byte(s.challenge[2:])
 	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
 	result, err := g.node.Propose(ctx, fsm.Command{Principal: a.Caller.Name, Request: id, Body: &fsm.PasskeyUse{}})
 	if err = cmp.Or(err, apierror.FromResult(result)); err != nil {
 		return fmt.Errorf("spend a signature: %w", err)
 	}
 	if result.Duplicate {
-		a.signed = nil // the user signed the original call, not this replay
+		// The signature is being replayed. Keep it out of the denial's audit record, which would
+		// otherwise suggest that the user signed this call.
+		a.signed = nil
 		return Deny("this touch of the passkey was used before: try again")
 	}
 	s.request.spent = true
@@ -206,7 +216,8 @@ func PasskeyNeeded(options string) error {
 	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
 }
 
-// PasskeyCredential returns the credential that the browser sent after PasskeyNeeded, or "".
+// PasskeyCredential returns the WebAuthn credential that the browser sent in response to a
+// PasskeyNeeded error, or "" if there is none.
 func PasskeyCredential(ctx context.Context) string { return incomingHeader(ctx, hizov1.MetaPasskey) }
 
 func incomingHeader(ctx context.Context, key string) string {
@@ -222,7 +233,7 @@ func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
 	if !ok {
 		return nil, nil
 	}
-	p.User = user // a list copied from another user must fail the MAC check
+	p.User = user // bind the MAC check to the requested user, so that a copy of another user's list fails
 	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
 }
 

@@ -10,20 +10,23 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Run describes the pipeline that a principal runs, and the references that the pipeline grants.
-// Both real calls and Explain use it for authorization.
+// Run describes the pipeline (job definition) that a user or workload runs, and the secrets that
+// the pipeline gives access to. Both real calls and Explain use it for authorization.
 type Run struct {
 	Pipeline fsm.Pipeline
-	Name     string // VAULT/NAME; empty if the principal runs no pipeline, or not the requested one
+	// VAULT/NAME; empty if the principal has no pipeline, or requested a pipeline that it may not
+	// run
+	Name string
 
 	who   name.Principal
-	named string              // pipeline that the principal requested, if any
-	refs  map[string][]string // the pipeline's references, keyed by the part before '#'
+	named string // pipeline that the principal requested, if any
+	// the pipeline's references (such as hizo://ml/db#password), keyed by the part before '#'
+	refs map[string][]string
 }
 
 // CallerRun returns the pipeline that the caller runs. A workload's pipeline is determined by its
-// identity. A user requests a pipeline by name, and needs a grant to run it. The pipeline and the
-// grant are added to the read set.
+// identity. A user requests a pipeline by name, and needs permission to run it. The gate retries
+// the call if the pipeline or that permission changes before the command is applied.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller.Principal, a.named)
 	a.run = run
@@ -67,8 +70,9 @@ func (a *Attempt) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline,
 	if !ok {
 		return fsm.Pipeline{}, false, nil
 	}
-	// Verify the MAC against the requested names, because an attacker may have copied another grant
-	// to this storage key.
+	// Verify the MAC against the requested names rather than the stored ones. Otherwise an attacker
+	// with disk access could gain access by copying the valid record of another user or pipeline to
+	// this storage key.
 	if err := a.VerifyMAC(fsm.PipelineUser{
 		Vault: n.Vault, Pipeline: n.Name, Principal: who,
 	}, stored.MAC, object); err != nil {
@@ -93,7 +97,8 @@ func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 	return p, true, nil
 }
 
-// FindPipeline returns the named pipeline and whether it exists, and adds it to the read set.
+// FindPipeline returns the named pipeline and whether it exists. The gate retries the call if the
+// pipeline changes before the command is applied.
 func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
 	p, ok := a.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
@@ -109,7 +114,8 @@ func (a *Attempt) dependOnPipeline(p *fsm.Pipeline) error {
 	return a.VerifyMAC(p, p.MAC, object)
 }
 
-// SetSubjects sets the subjects of the attempt, and marks those that the caller's pipeline grants.
+// SetSubjects sets the actions and resources that the attempt must be authorized for. It sets
+// Subject.Granted on those that the caller's pipeline gives access to.
 func (a *Attempt) SetSubjects(subjects []Subject) error {
 	run, err := a.CallerRun()
 	if err != nil {
@@ -130,15 +136,16 @@ func (a *Attempt) PipelineName() string {
 	return a.run.Name
 }
 
-// MarkGranted sets t.Granted if the pipeline grants the subject. Otherwise it sets t.Hint.
+// MarkGranted sets t.Granted if the pipeline gives access to t's resource. Otherwise it sets t.Hint
+// to advice for the error message.
 func (run *Run) MarkGranted(t *Subject) {
 	if t.Granted = run.grants(t); !t.Granted {
 		t.Hint = run.hint(t)
 	}
 }
 
-// grants reports whether the pipeline grants a subject. For a subject without a field, any
-// reference to the secret is enough.
+// grants reports whether the pipeline allows the access that t describes. If t names a secret but
+// no field, it is enough that the pipeline references any field of that secret.
 func (run *Run) grants(t *Subject) bool {
 	switch t.Action {
 	case policy.Open:
@@ -189,11 +196,12 @@ func (run *Run) hint(t *Subject) string {
 	return ""
 }
 
-// asPipeline is the prefix of the audit detail for every call, allowed or denied, that a user makes
-// as a pipeline. It is part of the stored format.
+// asPipeline starts the detail text of the audit record whenever a user makes a call while running
+// a pipeline, even if the call is denied. It is stored in the audit log, so it must not change.
 const asPipeline = "as pipeline "
 
-// withPipeline adds the pipeline that a user requested to an audit detail.
+// withPipeline prefixes the detail text of an audit record with the pipeline that the user asked to
+// run, if any.
 func (a *Attempt) withPipeline(detail string) string {
 	if a.run == nil || a.run.named == "" || a.run.who.Kind != name.KindUser {
 		return detail
@@ -204,7 +212,8 @@ func (a *Attempt) withPipeline(detail string) string {
 	return asPipeline + a.run.named + ": " + detail
 }
 
-// PipelineFromDetail returns the pipeline named in the detail of a user's audit record, or "".
+// PipelineFromDetail extracts the pipeline name that withPipeline added to the detail text of an
+// audit record. It returns "" if there is none.
 func PipelineFromDetail(detail string) string {
 	rest, ok := strings.CutPrefix(detail, asPipeline)
 	if !ok {

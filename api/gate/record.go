@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// sealPrivate encrypts the private part of an audit record.
+// sealPrivate builds the encrypted part of an audit record.
 func (v View) sealPrivate(
 	bind []byte, addr netip.Addr, reason string, request [16]byte, claims []byte,
 ) ([]byte, error) {
@@ -26,14 +26,16 @@ func (v View) sealPrivate(
 		envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
-// OpenPrivate decrypts the private part of an audit record. It returns the zero value if the record
-// has no private part.
+// OpenPrivate decrypts the encrypted part of an audit record. It returns the zero value if the
+// record has no encrypted part.
 func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	if len(rec.Private) == 0 {
 		return envelope.PrivatePart{}, nil
 	}
 	action := rec.Action
-	switch action { // Apply renames these actions for offline verifiers; restore the original name
+	// The state machine renames these two actions when it stores the record. The ciphertext is
+	// bound to the original action name, so restore that name.
+	switch action {
 	case fsm.ActionApprove:
 		action = string(policy.ClusterApprove)
 	case fsm.ActionRemove:
@@ -46,8 +48,8 @@ func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePa
 	return envelope.DecodePrivatePart(b)
 }
 
-// ReadPrivate decrypts the private part of an audit record. Use it in long-running calls, which may
-// outlive the keyring that they started with: a root key rotation closes that keyring.
+// ReadPrivate is like OpenPrivate, for long-running calls. A root key rotation closes the keyring
+// that the call started with, and ReadPrivate then uses the current keyring.
 func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	part, err := OpenPrivate(res.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
@@ -77,7 +79,9 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 		audits[i].Detail = a.withPipeline(audits[i].Detail)
 		audits[i].Generation = a.Cluster.AuditGeneration
 		claims := claims
-		if a.signed != nil && i == 0 { // only the first record holds the signature; the rest share its request id
+		// Only the call's first audit record holds the passkey signature. The other records are
+		// linked to it by the request ID.
+		if a.signed != nil && i == 0 {
 			claims = a.signed.claims
 		}
 		var err error
@@ -88,8 +92,9 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	return audits, nil
 }
 
-// buildDenials builds the audit records of a denied call, one per subject, because the caller
-// attempted all of them. A subject that would have been allowed on its own is recorded as failed.
+// buildDenials builds the audit records of a denied call. Every subject (action and resource) gets
+// a record, because the caller attempted all of them. A subject that would have been allowed on its
+// own is recorded as failed.
 func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
@@ -99,7 +104,8 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 		switch {
 		case !v.decision.Allowed:
 			audits[i].Decision = fsm.Denied
-		case why.set == nil && (why.subject == 0 || why.subject == i+1): // the policies allowed the subject, but a hard-coded rule denied it
+		// the policies allowed this action, but a hard-coded rule denied it
+		case why.set == nil && (why.subject == 0 || why.subject == i+1):
 			audits[i].Decision, audits[i].Policies = fsm.Denied, nil
 			audits[i].Detail = appendReason(audits[i].Detail, why.missing)
 		default:
@@ -110,11 +116,11 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 	return audits, nil
 }
 
-// DeniedTogether is the suffix of the audit detail for a subject that would have been allowed on
-// its own. It is part of the stored format.
-const DeniedTogether = "refused together with another reference"
+// DeniedTogether ends the detail text of an audit record if the action was rejected only because
+// another action in the same call was denied. It is stored in the audit log, so it must not change.
+const DeniedTogether = "rejected together with another reference"
 
-// appendReason appends the cause of a denial or failure to an audit detail.
+// appendReason appends the cause of a denial or failure to the detail text of an audit record.
 func appendReason(detail, why string) string {
 	if detail == "" {
 		return why
@@ -122,9 +128,9 @@ func appendReason(detail, why string) string {
 	return detail + ": " + why
 }
 
-// fingerprint returns a digest that identifies a mutation's request. Reusing a request id with a
-// different fingerprint is an error. Fingerprints are stored in the log, so the method name
-// ("SecretService/Put") is part of the stored format.
+// fingerprint returns a digest of a state-changing request. Reusing a request ID with a different
+// fingerprint is an error. The digest covers the method name ("SecretService/Put") and is stored in
+// the Raft log, so renaming a method changes the stored format.
 func fingerprint(ctx context.Context, v View, request proto.Message) ([]byte, error) {
 	full, ok := grpc.Method(ctx)
 	method, ours := strings.CutPrefix(full, "/hizo.v1.")

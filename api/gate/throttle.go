@@ -10,10 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
@@ -22,32 +21,22 @@ import (
 )
 
 // auditThrottle bounds the number of audit records that rejected calls can cause: unauthenticated
-// calls, failed logins, denied calls, and rate-limited calls. Up to a rate, each rejection has its
-// own record. The rest are counted, and the counts are recorded every second. A crash loses at most
-// the counts that are not recorded yet.
+// calls, failed logins, denied calls, and rate-limited calls. Up to a certain rate, each rejection
+// gets its own record. Further rejections are only counted, and the counts are written to the audit
+// log every second. A crash loses at most the counts that are not written yet.
 type auditThrottle struct {
-	// The limiters are independent, so that guessing tokens from many addresses cannot block
-	// logins, and neither can block unsealing.
-	unauthenticated *limit.Limiter // calls without a valid token
-	logins          *limit.Limiter
-	ceremonies      *limit.Limiter // limits Init and Unseal calls
-	failures        *limit.Limiter // limits individually audited login failures
-	denials         limit.Rate
-	pace            *rate.Limiter // limits audit records caused by unauthenticated clients
-
 	mu      sync.Mutex
-	byName  map[string]*rate.Limiter // per-principal limiters for individually audited denials
 	pending map[countKey]*tally
 }
 
-// countKey identifies an aggregated audit record.
+// countKey groups rejected calls: all calls with the same key are counted in one audit record.
 type countKey struct {
 	principal, action, detail string
 	decision                  fsm.Decision
 }
 
-// tally is the count for one countKey, with a few examples for the encrypted part of the audit
-// record.
+// tally counts the rejected calls with one countKey. It also keeps a few of their source networks
+// and resources as examples for the audit record.
 type tally struct {
 	count     uint32
 	sources   []string // sample of source networks
@@ -100,8 +89,9 @@ func (t tally) claims() []byte {
 }
 
 const (
-	maxPendingCounts = 1024 // distinct counters; further principals share one counter
-	countsPerCommand = 8    // audit records per command; small enough for a follower to forward
+	maxPendingCounts = 1024 // beyond this many counters, all further principals share one counter
+	// audit records per Raft command, limited so that followers can forward the command
+	countsPerCommand = 8
 	flushInterval    = time.Second
 	anonymousText    = "anonymous"
 	actionAuth       = "authenticate"
@@ -113,25 +103,6 @@ const (
 	detailForged     = "not decided: a stored record was changed outside the cluster"
 	detailElsewhere  = "of more principals than are told apart"
 )
-
-// The audit log is permanent, so these rates cap the records that unauthenticated clients can cause
-// at under 5 MB per node and day. The bursts are large enough to show each kind of attempt
-// immediately.
-var (
-	anonymousRecordRate = limit.Rate{Every: 15 * time.Second, Burst: 30}
-	failedLogins        = limit.LimiterConfig{
-		Address: limit.Rate{Every: time.Minute, Burst: 20}, Total: limit.Rate{Every: 5 * time.Second, Burst: 200},
-	}
-)
-
-func newAuditThrottle(l Limits, known *limit.KnownNetworks) *auditThrottle {
-	return &auditThrottle{
-		unauthenticated: limit.NewLimiter(l.Anonymous, known), logins: limit.NewLimiter(l.Anonymous, known),
-		ceremonies: limit.NewLimiter(l.Anonymous, known), failures: limit.NewLimiter(failedLogins, known),
-		denials: l.Denials, pace: anonymousRecordRate.Limiter(),
-		byName: make(map[string]*rate.Limiter), pending: make(map[countKey]*tally),
-	}
-}
 
 func (th *auditThrottle) count(k countKey, from netip.Addr, resources ...string) {
 	th.add(k, tally{count: 1, sources: []string{limit.Network(from).String()}, resources: resources})
@@ -151,64 +122,31 @@ func (th *auditThrottle) add(k countKey, t tally) {
 	have.add(t)
 }
 
-// allowUnauthenticated counts a call without a valid token, and reports whether its address is
-// within the rate limit.
-func (th *auditThrottle) allowUnauthenticated(addr netip.Addr) (time.Duration, bool) {
-	v := th.unauthenticated.Allow(addr, "")
-	if !v.OK {
-		return v.RetryAfter, false // the limiter counts rejected calls itself
-	}
-	th.count(countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken}, addr)
-	return 0, true
-}
-
-// allowLogin applies the login rate limit. It runs before any expensive verification.
-func (th *auditThrottle) allowLogin(addr netip.Addr, account name.Principal) (time.Duration, bool) {
-	who := ""
-	if !account.IsZero() {
-		who = account.String()
-	}
-	v := th.logins.Allow(addr, who)
-	if who == "" { // many workloads may log in at once, so spread out their retries
-		return v.Backoff, v.OK
-	}
-	return v.RetryAfter, v.OK
-}
-
-// allowCeremony applies the rate limit to an attempt to initialize or unseal.
-func (th *auditThrottle) allowCeremony(addr netip.Addr) (time.Duration, bool) {
-	v := th.ceremonies.Allow(addr, "")
-	return v.RetryAfter, v.OK
-}
-
 // LimitCeremony applies the rate limit to an Init or Unseal call. It returns an error if the limit
 // is exceeded.
 func (g *Gate) LimitCeremony(ctx context.Context) error {
-	if wait, ok := g.throttle.allowCeremony(ClientAddr(ctx)); !ok {
-		return apierror.RateLimited(wait)
-	}
-	return nil
+	return g.limiter.AllowCeremony(ClientAddr(ctx))
 }
 
-// CountRejectedShare counts a rejected key share for the audit log.
+// CountRejectedShare counts an invalid key share. The count is later written to the audit log.
 func (g *Gate) CountRejectedShare(ctx context.Context) {
 	g.throttle.count(countKey{
-		principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused",
+		principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share rejected",
 	}, ClientAddr(ctx))
 }
 
 // Reasons for CountRejected.
 const (
 	TooManyConnections = "too many connections are open"
-	TooManyCalls       = "too many calls are under way"
+	TooManyCalls       = "too many concurrent calls"
 	TooManyBytes       = "too many large messages are being received"
 	TooManyResponses   = "too many responses are unread"
 	CPUBudgetExceeded  = "the network has exhausted its CPU budget"
 	TimedOut           = "the call took too long to arrive or to finish"
 )
 
-// CountRejected counts a rejected connection or call for the audit log. principal is the owner of
-// its token, or "".
+// CountRejected counts a rejected connection or call. The count is later written to the audit log.
+// The principal argument is the owner of the call's token, or "".
 func (g *Gate) CountRejected(addr netip.Addr, principal, why string) {
 	g.throttle.count(countKey{
 		principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why,
@@ -247,36 +185,24 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// allowRecord reports whether a rejected call gets its own audit record. If not, the call is added
-// to an aggregated count.
-func (th *auditThrottle) allowRecord(a *Attempt, decision fsm.Decision) bool {
-	th.mu.Lock()
-	l, ok := th.byName[a.Caller.Name]
-	if !ok {
-		if len(th.byName) >= maxLimiters {
-			clear(th.byName)
-		}
-		l = rate.NewLimiter(rate.Every(th.denials.Every), th.denials.Burst)
-		th.byName[a.Caller.Name] = l
+// limitDenials rate-limits the audit records of a caller's rejected calls. It returns nil if this
+// call may get its own records. Otherwise it only counts the call, and returns a rate limit error.
+func (g *Gate) limitDenials(a *Attempt, decision fsm.Decision) error {
+	err := a.Caller.limits.AllowDenial(time.UnixMilli(a.Now), len(a.Subjects))
+	if err != nil {
+		g.throttle.countRateLimited(a, decision)
 	}
-	th.mu.Unlock()
-	if now := time.UnixMilli(a.Now); l.AllowN(now, 1) {
-		for range len(a.Subjects) - 1 { // each subject gets an audit record, so charge for the remaining subjects too
-			l.ReserveN(now, 1)
-		}
-		return true
-	}
-	th.countRateLimited(a, decision)
-	return false
+	return err
 }
 
-// drain returns the pending counts and resets them.
-func (th *auditThrottle) drain() []pendingCount {
+// drain returns the pending counts, including those of the rate limiter, and resets them.
+func (th *auditThrottle) drain(limiter *ratelimit.Limiter) []pendingCount {
+	unauthenticated, logins, ceremonies := limiter.Drain()
 	for _, l := range []struct {
-		action  string
-		limiter *limit.Limiter
-	}{{actionAuth, th.unauthenticated}, {actionLogin, th.logins}, {actionUnseal, th.ceremonies}} {
-		for _, rejected := range l.limiter.Drain() {
+		action   string
+		rejected []limit.Flood
+	}{{actionAuth, unauthenticated}, {actionLogin, logins}, {actionUnseal, ceremonies}} {
+		for _, rejected := range l.rejected {
 			t := tally{count: uint32(min(rejected.Count, 1<<32-1)), sources: rejected.Sources}
 			if rejected.By == limit.ByPair || rejected.By == limit.ByAccount {
 				t.resources = []string{rejected.Key}
@@ -299,8 +225,9 @@ type pendingCount struct {
 	tally
 }
 
-// Run periodically commits the counts of rejected calls until ctx is done, and then flushes them
-// one last time. It also tracks the networks that log in through other nodes.
+// Run periodically writes the counts of rejected calls to the audit log until ctx is done, and then
+// flushes them one last time. It also learns from the audit log which client networks have logged
+// in recently.
 func (g *Gate) Run(ctx context.Context) {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
@@ -318,9 +245,10 @@ func (g *Gate) Run(ctx context.Context) {
 	}
 }
 
-// flushCounts commits the pending counts as audit records; a follower forwards them to the leader.
-// Counts that cannot be committed stay pending. So do counts of unauthenticated clients that exceed
-// anonymousRecordRate, unless this is the last flush of the process.
+// flushCounts commits the pending counts as audit records. A follower forwards them to the leader.
+// Counts that cannot be committed stay pending. Audit records about unauthenticated clients are
+// rate limited, so their counts may stay pending too, except in the last flush before the process
+// exits.
 func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	store := g.node.Store()
 	c, ok := store.Cluster()
@@ -329,17 +257,17 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	}
 	keys, err := g.node.Keyring()
 	if err != nil && !errors.Is(err, cluster.ErrSealed) || err != nil && g.node.IsLeader() {
-		return // a sealed leader accepts no audit records for client calls
+		return // without its keys, a leader can't commit these audit records
 	}
 	v := View{Store: store, Keys: keys, Cluster: c, log: g.log}
 	if _, known := g.node.Leader(); !known {
 		return
 	}
 	byPrincipal := make(map[string][]pendingCount)
-	for _, c := range g.throttle.drain() {
+	for _, c := range g.throttle.drain(g.limiter) {
 		anonymous := c.principal == anonymousText
-		if keys == nil && (!anonymous || c.decision != fsm.Failed) || anonymous && !last && !g.throttle.pace.Allow() {
-			g.throttle.add(c.countKey, c.tally) // a sealed node records only unauthenticated calls
+		if keys == nil && (!anonymous || c.decision != fsm.Failed) || anonymous && !last && !g.limiter.MayAuditAnonymous() {
+			g.throttle.add(c.countKey, c.tally) // keep the count for a later flush
 			continue
 		}
 		byPrincipal[c.principal] = append(byPrincipal[c.principal], c)
@@ -350,7 +278,7 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 				for _, c := range group {
 					g.throttle.add(c.countKey, c.tally)
 				}
-				g.log.Warn("counts of refused requests could not be recorded yet", "error", err)
+				g.log.Warn("counts of rejected requests could not be recorded yet", "error", err)
 			}
 		}
 	}

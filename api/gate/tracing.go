@@ -13,9 +13,9 @@ import (
 // Tracer traces calls on this node; package observe implements it. It receives method names and
 // outcomes, but never principals or resources.
 type Tracer interface {
-	// Begin starts a child of the span in ctx. If ctx has no span, the new span is a child of
-	// parent, the client's W3C traceparent header. The returned end function is called exactly
-	// once.
+	// Begin starts a child of the span in ctx. If ctx has no span, the new span continues the
+	// client's trace, which the parent argument identifies (a W3C traceparent header). The caller
+	// must call the returned end function exactly once.
 	Begin(ctx context.Context, name, parent string) (within context.Context, end func(code codes.Code))
 }
 
@@ -40,7 +40,8 @@ func (g *Gate) Trace(ctx context.Context, method string) (context.Context, func(
 // stay open indefinitely.
 type tracedKey struct{}
 
-// traced wraps a proposal in a span that covers queueing, commit and Apply.
+// traced runs the propose function in a span that covers queueing, committing and applying the Raft
+// command.
 func (g *Gate) traced(ctx context.Context, propose func(ctx context.Context) (fsm.Result, error)) (fsm.Result, error) {
 	if g.tracer == nil || ctx.Value(tracedKey{}) == nil {
 		return propose(ctx)

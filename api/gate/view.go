@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// View is the state and the keys of an unsealed node.
+// View gives access to the replicated state and the encryption keys of an unsealed node.
 type View struct {
 	Store   *fsm.Store
 	Keys    *keyring.Keyring
@@ -18,8 +18,9 @@ type View struct {
 	log     *slog.Logger
 }
 
-// leaderView returns an error unless this node is the leader, is unsealed, and has applied all
-// entries of earlier terms. A deposed leader may still get a view, but its proposals fail.
+// leaderView returns this node's View. It fails unless this node is the leader, is unsealed, and
+// has applied all entries of earlier Raft terms. A deposed leader may still get a View, but its
+// proposals fail.
 func (g *Gate) leaderView() (View, error) {
 	if g.node.TermBegun() {
 		return g.localView()
@@ -31,14 +32,16 @@ func (g *Gate) leaderView() (View, error) {
 	}
 	leader, known := g.node.Leader()
 	if _, err := g.node.Keyring(); err != nil && (!known || g.node.IsLeader()) {
-		return View{}, err // more informative for clients than "no leader"
+		return View{}, err // "sealed" is a more useful error than "no leader"
 	}
-	return View{}, &cluster.NotLeaderError{Leader: leader} // the leader may be this node, just after its election
+	// may name this node itself, if it was only just elected
+	return View{}, &cluster.NotLeaderError{Leader: leader}
 }
 
-// localView returns this node's view if the node is unsealed, whether or not it is the leader. A
-// follower's state may be stale. A decision based on that state is therefore valid only if the
-// leader commits its audit record, or if it concerns events read from the same state.
+// localView returns this node's View if the node is unsealed, whether or not it is the leader. A
+// follower's state may be stale, so an authorization based on it is valid in only two cases:
+//   - The leader commits the call's audit record, which fails if the state was stale.
+//   - The call only returns watch events that were read from the same state.
 func (g *Gate) localView() (View, error) {
 	store := g.node.Store()
 	c, ok := store.Cluster()
@@ -84,5 +87,5 @@ func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	return err
 }
 
-// Generation returns the newest generation of the key with the given purpose.
+// Generation returns the newest generation (version number) of the key with the given purpose.
 func (v View) Generation(purpose string) uint32 { return max(1, v.Store.KeyGeneration(purpose)) }

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MethodWeb is the login method of every web session. The login's audit record shows how the user
-// actually authenticated.
+// MethodWeb is the login method that is stored in the token of every web UI session. How the user
+// actually authenticated is recorded only in the login's audit record.
 const MethodWeb = "web"
 
 // A web session expires SessionIdle after it was last extended, and at most SessionMax after login.
@@ -20,10 +20,10 @@ const (
 
 type webKey struct{}
 
-// WithWebOrigin marks the context of a request to the web port; call it before ReadToken. origin is
-// the configured address of the web UI, such as https://hizo.example.com:8443. A login in this
-// context creates a web session. The web port accepts only web sessions, and no other port accepts
-// them.
+// WithWebOrigin marks a context as belonging to a request on the web UI's port. Call it before
+// ReadToken. The origin argument is the configured address of the web UI, such as
+// https://hizo.example.com:8443. A login in this context creates a web session. The web port
+// accepts only web sessions, and no other port accepts them.
 func WithWebOrigin(ctx context.Context, origin string) context.Context {
 	return context.WithValue(ctx, webKey{}, origin)
 }

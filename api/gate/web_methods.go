@@ -12,7 +12,7 @@ type webRule int
 const (
 	webNever      webRule = iota // web sessions cannot call the method
 	webCookieOnly                // the session cookie is enough
-	webSigned                    // requires a reason and a passkey signature of the request
+	webSigned                    // the user must give a justification and sign the request with a passkey
 )
 
 // webRuleOf returns the webRule for a gRPC method. A mutating method needs a passkey signature
@@ -20,11 +20,12 @@ const (
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
-		hizov1.SinkService_TestSink_FullMethodName: // this method connects to an address that the caller chooses
+		// read-only, but connects to an address that the caller chooses
+		hizov1.SinkService_TestSink_FullMethodName:
 		return webSigned
 
-	// These methods would release many secret values, or a credential for a port that requires no
-	// passkey.
+	// Web sessions cannot call these methods. They would return many secret values at once, or a
+	// credential for the API port, where no passkey is required.
 	case "", hizov1.SecretService_Inject_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
 		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
@@ -33,8 +34,8 @@ func webRuleOf(method string) webRule {
 		hizov1.IdentityService_IssueCertificate_FullMethodName,
 		hizov1.IDTokenService_IssueIDToken_FullMethodName,
 		hizov1.IdentityService_SetPassword_FullMethodName,
-		hizov1.KeyService_OperatorShares_FullMethodName,
-		hizov1.KeyService_ConfirmOperatorShare_FullMethodName,
+		hizov1.KeyService_KeyHolderShares_FullMethodName,
+		hizov1.KeyService_ConfirmKeyHolderShare_FullMethodName,
 		// These methods are for non-browser clients. A web session is extended by
 		// PasskeyService/Session.
 		hizov1.AuthService_Renew_FullMethodName,
@@ -46,7 +47,8 @@ func webRuleOf(method string) webRule {
 		hizov1.WatchService_LeaveConsumer_FullMethodName:
 		return webNever
 
-	// These methods release no secret value and grant no permission.
+	// These methods need no passkey signature, because they return no secret value and grant no
+	// permission.
 	case hizov1.AuthService_Logout_FullMethodName,
 		hizov1.RotationService_Run_FullMethodName,
 		hizov1.RotationService_Pause_FullMethodName,
@@ -64,8 +66,9 @@ func webRuleOf(method string) webRule {
 	return webSigned
 }
 
-// releasesValue reports whether a subject gives the caller a secret value, or information about
-// one. Web sessions may use such a subject only in SecretService/Reveal, regardless of webRuleOf.
+// releasesValue reports whether the subject's action gives the caller a secret value, or
+// information about one. A web session may perform such an action only through
+// SecretService/Reveal, whatever webRuleOf says about other methods.
 func releasesValue(t Subject) bool {
 	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open ||
 		t.Action == policy.Lease ||

@@ -60,20 +60,22 @@ func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
 }
 
 type Backup struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Size            int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"` // file size in bytes; 0 in responses of CreateBackup
-	CreatedUnixMs   int64                  `protobuf:"varint,3,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
-	AuditRecords    uint64                 `protobuf:"varint,4,opt,name=audit_records,json=auditRecords,proto3" json:"audit_records,omitempty"` // number of audit records in the backup
-	Index           uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`                                   // Raft log index
-	Sha256          []byte                 `protobuf:"bytes,6,opt,name=sha256,proto3" json:"sha256,omitempty"`                                  // digest of the file without its proof, as in the audit log; set by CreateBackup only
-	Cluster         string                 `protobuf:"bytes,7,opt,name=cluster,proto3" json:"cluster,omitempty"`
-	OperatorsNeeded uint32                 `protobuf:"varint,8,opt,name=operators_needed,json=operatorsNeeded,proto3" json:"operators_needed,omitempty"`
-	Operators       uint32                 `protobuf:"varint,9,opt,name=operators,proto3" json:"operators,omitempty"`
-	Problem         string                 `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"` // why the file's header can't be read
-	Destination     string                 `protobuf:"bytes,11,opt,name=destination,proto3" json:"destination,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"` // file size in bytes; 0 in responses of CreateBackup
+	CreatedUnixMs int64                  `protobuf:"varint,3,opt,name=created_unix_ms,json=createdUnixMs,proto3" json:"created_unix_ms,omitempty"`
+	AuditRecords  uint64                 `protobuf:"varint,4,opt,name=audit_records,json=auditRecords,proto3" json:"audit_records,omitempty"` // number of audit records in the backup
+	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`                                   // Raft log index at which the backup was taken
+	// SHA-256 of the file, excluding the audit proof at its end. The audit log records the same
+	// digest. Only CreateBackup sets this field.
+	Sha256           []byte `protobuf:"bytes,6,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	Cluster          string `protobuf:"bytes,7,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	KeyHoldersNeeded uint32 `protobuf:"varint,8,opt,name=key_holders_needed,json=keyHoldersNeeded,proto3" json:"key_holders_needed,omitempty"`
+	KeyHolders       uint32 `protobuf:"varint,9,opt,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"`
+	Problem          string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"` // why the file's header can't be read; empty if it can
+	Destination      string `protobuf:"bytes,11,opt,name=destination,proto3" json:"destination,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Backup) Reset() {
@@ -155,16 +157,16 @@ func (x *Backup) GetCluster() string {
 	return ""
 }
 
-func (x *Backup) GetOperatorsNeeded() uint32 {
+func (x *Backup) GetKeyHoldersNeeded() uint32 {
 	if x != nil {
-		return x.OperatorsNeeded
+		return x.KeyHoldersNeeded
 	}
 	return 0
 }
 
-func (x *Backup) GetOperators() uint32 {
+func (x *Backup) GetKeyHolders() uint32 {
 	if x != nil {
-		return x.Operators
+		return x.KeyHolders
 	}
 	return 0
 }
@@ -184,8 +186,9 @@ func (x *Backup) GetDestination() string {
 }
 
 type ListBackupsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -292,7 +295,7 @@ var File_hizov1_backup_proto protoreflect.FileDescriptor
 const file_hizov1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x13hizov1/backup.proto\x12\ahizo.v1\"\x15\n" +
-	"\x13CreateBackupRequest\"\xca\x02\n" +
+	"\x13CreateBackupRequest\"\xd0\x02\n" +
 	"\x06Backup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12&\n" +
@@ -300,9 +303,10 @@ const file_hizov1_backup_proto_rawDesc = "" +
 	"\raudit_records\x18\x04 \x01(\x04R\fauditRecords\x12\x14\n" +
 	"\x05index\x18\x05 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06sha256\x18\x06 \x01(\fR\x06sha256\x12\x18\n" +
-	"\acluster\x18\a \x01(\tR\acluster\x12)\n" +
-	"\x10operators_needed\x18\b \x01(\rR\x0foperatorsNeeded\x12\x1c\n" +
-	"\toperators\x18\t \x01(\rR\toperators\x12\x18\n" +
+	"\acluster\x18\a \x01(\tR\acluster\x12,\n" +
+	"\x12key_holders_needed\x18\b \x01(\rR\x10keyHoldersNeeded\x12\x1f\n" +
+	"\vkey_holders\x18\t \x01(\rR\n" +
+	"keyHolders\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12 \n" +
 	"\vdestination\x18\v \x01(\tR\vdestination\"9\n" +

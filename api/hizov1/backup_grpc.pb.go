@@ -31,7 +31,8 @@ const (
 type BackupServiceClient interface {
 	// CreateBackup writes a backup to the configured destination.
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (*Backup, error)
-	// ListBackups lists the backups in the leader's destination, newest first.
+	// ListBackups lists the backups in the destination that is configured on the leader, newest
+	// first.
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 }
 
@@ -69,7 +70,8 @@ func (c *backupServiceClient) ListBackups(ctx context.Context, in *ListBackupsRe
 type BackupServiceServer interface {
 	// CreateBackup writes a backup to the configured destination.
 	CreateBackup(context.Context, *CreateBackupRequest) (*Backup, error)
-	// ListBackups lists the backups in the leader's destination, newest first.
+	// ListBackups lists the backups in the destination that is configured on the leader, newest
+	// first.
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }

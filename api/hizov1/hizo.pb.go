@@ -38,8 +38,8 @@ type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`       // 0: the default (1 h); the server's maximum is 24 h
-	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
+	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`       // token lifetime; 0 means 1 hour; at most 24 hours
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -108,7 +108,7 @@ type LoginWorkloadRequest struct {
 	SecretId      string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
 	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
 	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	ReplaceToken  bool                   `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"` // replace the valid token that was issued for this secret id and client key
+	ReplaceToken  bool                   `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"` // if this secret_id and client_key already have a valid token, replace that token
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,7 +225,7 @@ func (x *LoginCertificateRequest) GetTtlSeconds() int64 {
 type LoginTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	Workload      string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`                    // needed only if the token is bound to several workloads
+	Workload      string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`                    // needed only if the JWT allows logging in as several workloads
 	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
 	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -292,7 +292,7 @@ func (x *LoginTokenRequest) GetTtlSeconds() int64 {
 
 type LoginSPIFFERequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the SPIFFE ID is bound to several workloads
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the SPIFFE ID allows logging in as several workloads
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -348,7 +348,7 @@ type EnrollRequest struct {
 	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	Password      []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
 	ClientKey     []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
-	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -419,13 +419,15 @@ func (x *EnrollRequest) GetPasswordText() string {
 }
 
 type LoginResponse struct {
-	state                 protoimpl.MessageState `protogen:"open.v1"`
-	Token                 string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	Principal             string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	ExpiresUnix           int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	Roles                 []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
-	MaxExpiresUnix        int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`                      // latest expiry, including renewals; set by logins only
-	CredentialExpiresUnix int64                  `protobuf:"varint,6,opt,name=credential_expires_unix,json=credentialExpiresUnix,proto3" json:"credential_expires_unix,omitempty"` // expiry of the certificate or secret id that was used; 0: unknown
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Token       string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Principal   string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	ExpiresUnix int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	Roles       []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	// latest time to which the token can be renewed; set only by the login methods
+	MaxExpiresUnix int64 `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
+	// when the certificate or secret ID that was used to log in expires; 0 if unknown
+	CredentialExpiresUnix int64 `protobuf:"varint,6,opt,name=credential_expires_unix,json=credentialExpiresUnix,proto3" json:"credential_expires_unix,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -678,7 +680,8 @@ type WhoAmIResponse struct {
 	ExpiresUnix    int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	MaxExpiresUnix int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
 	ClusterId      string                 `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Set only for logins through an identity provider. Policies see the claims in context.claims.
+	// The next three fields are set only for logins through an identity provider. Policies see the
+	// claims in context.claims.
 	Issuer        string            `protobuf:"bytes,7,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	Binding       string            `protobuf:"bytes,8,opt,name=binding,proto3" json:"binding,omitempty"`
 	Claims        map[string]string `protobuf:"bytes,9,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -892,8 +895,9 @@ func (x *Vault) GetCreatedUnix() int64 {
 }
 
 type ListVaultsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -992,20 +996,22 @@ type PutRequest struct {
 	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Fields map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Text   map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields as text, for JSON clients, which would have to base64-encode bytes
-	// Check-and-set. Unset: unconditional; 0: the secret must not exist; n: the current version must
-	// be n.
+	// additional fields as text, so that JSON clients need not base64-encode them
+	Text map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Check-and-set condition. If it is 0, the secret must not exist yet. Any other number must equal
+	// the current version. If it is unset, the write is unconditional.
 	Cas *uint32 `protobuf:"varint,4,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
-	// Fail with CONFLICT and the metadata "dropped_fields" if the current version has fields that the
-	// request lacks.
+	// If true, Put fails with CONFLICT if the current version has fields that the request lacks. The
+	// error metadata "dropped_fields" lists those fields.
 	RejectDroppedFields bool `protobuf:"varint,5,opt,name=reject_dropped_fields,json=rejectDroppedFields,proto3" json:"reject_dropped_fields,omitempty"`
-	// The fields that hold a JSON value other than a string: a number, boolean, array or object, or
-	// no bytes for null. The cluster only stores this list and returns it from Reveal.
+	// Names of the fields whose value is JSON rather than a string: a number, boolean, array or
+	// object. An empty value stands for null. The cluster does not interpret this list, and only
+	// returns it from Reveal.
 	JsonFields []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
 	AllowEmpty bool     `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"` // allow a version without fields
-	// Makes retries idempotent for clients that cannot reuse a request id; requires cas. If this
-	// caller created version cas + 1 in the last five minutes with an identical request, including
-	// retry_key, Put returns that version.
+	// A key that makes retries idempotent for clients that cannot reuse a request ID. It requires
+	// `cas` to be set. Put checks whether this caller created version cas + 1 in the last five
+	// minutes with an identical request, including retry_key. If so, it returns that version.
 	RetryKey      string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1105,17 +1111,18 @@ func (x *PutRequest) GetRetryKey() string {
 }
 
 type UpdateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Set           map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields to set, as text
-	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                                                          // each of these fields must exist
-	Cas           *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                                                                       // as in PutRequest
-	FromVersion   uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`                                          // the base version; 0: the current one
-	JsonFields    []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                              // applies to set; see PutRequest
-	Lenient       bool                   `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`                                                                     // allow missing fields in unset, an empty request, and a new version without fields
-	RetryKey      string                 `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`                                                    // as in PutRequest
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path        string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Set         map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Text        map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields to set, as text
+	Unset       []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                                                          // fields to remove; each must exist
+	Cas         *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                                                                       // check-and-set condition; see PutRequest.cas
+	FromVersion uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`                                          // version to start from; 0 means the current version
+	JsonFields  []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                              // which of the fields in `set` hold JSON; see PutRequest
+	// tolerate nonexistent fields in `unset`, a request without changes, and a result without fields
+	Lenient       bool   `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`
+	RetryKey      string `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"` // see PutRequest.retry_key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1221,9 +1228,11 @@ func (x *UpdateRequest) GetRetryKey() string {
 }
 
 type FieldsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Refs          []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`        // 1 to 8; each requires the versions permission
-	Compare       bool                   `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"` // compare values; requires the reveal permission instead, because a comparison can confirm a guess
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Refs  []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"` // 1 to 8 secret versions; each requires the "versions" permission
+	// also compare the values; requires the "reveal" permission instead, because equality can confirm
+	// a guess
+	Compare       bool `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1274,7 +1283,7 @@ func (x *FieldsRequest) GetCompare() bool {
 
 type FieldsResponse struct {
 	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Versions      []uint32                `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"` // one for each ref
+	Versions      []uint32                `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"` // version number of each entry in the request's `refs`
 	Fields        []*FieldsResponse_Field `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`             // sorted by name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1380,9 +1389,9 @@ type RevealRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
-	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty: all fields
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // encrypted in the audit record
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
+	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty means all fields
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // the caller's justification; stored encrypted in the audit record
 	WithMetadata  bool                   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1461,14 +1470,15 @@ func (x *RevealRequest) GetWithMetadata() bool {
 }
 
 type RevealResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Fields        map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // JSON only: a text copy of the fields that are valid UTF-8
-	AuditSequence uint64                 `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
-	JsonFields    []string               `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // see PutRequest; set only if all fields were requested
-	Metadata      *SecretMetadata        `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                       // set if requested and present
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Version     uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	CreatedUnix int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Fields      map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// set only in JSON responses: a text copy of the fields that are valid UTF-8
+	Text          map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	AuditSequence uint64            `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
+	JsonFields    []string          `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // fields whose value is JSON; set only if all fields were requested
+	Metadata      *SecretMetadata   `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                       // set only if it was requested and the secret has metadata
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1553,19 +1563,26 @@ func (x *RevealResponse) GetMetadata() *SecretMetadata {
 }
 
 type InjectRequest struct {
-	state        protoimpl.MessageState  `protogen:"open.v1"`
-	Refs         []*InjectRequest_Ref    `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`                                     // values are returned in this order
-	ExecutionKey []byte                  `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key (MLKEM768X25519), generated for this execution
-	Execution    string                  `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the run; encrypted in the audit record
-	Sealed       []*InjectRequest_Sealed `protobuf:"bytes,4,rep,name=sealed,proto3" json:"sealed,omitempty"`                                 // ciphertexts of the encrypted variables that the caller's pipeline declares
-	Pipeline     bool                    `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                            // all variables of the caller's pipeline
-	// How long the caller will use the values, at most 3600. No rotation retires them earlier. If it
-	// is set, references must not pin a version. 0: unknown.
-	LifetimeSeconds uint32               `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
-	Consumer        bool                 `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"` // the caller registers as a consumer, so rotations do not list it as a recipient
-	Whole           *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`        // all fields of one secret that the caller may inject; excludes refs, sealed and pipeline
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Refs  []*InjectRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"` // values are returned in this order
+	// HPKE public key (MLKEM768X25519) that the caller generated for this run of the job
+	ExecutionKey []byte `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"`
+	Execution    string `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"` // free text that names the run; stored encrypted in the audit record
+	// ciphertexts to decrypt; the caller's pipeline must declare these variables
+	Encrypted []*InjectRequest_EncryptedVariable `protobuf:"bytes,4,rep,name=encrypted,proto3" json:"encrypted,omitempty"`
+	Pipeline  bool                               `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // if true, also return all variables of the caller's pipeline
+	// How long the caller will use the values, in seconds, at most 3600. Secret rotations keep the
+	// values valid during that time. If this field is set, references must not name a specific
+	// version. 0 means unknown.
+	LifetimeSeconds uint32 `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	// True if the caller will report the versions that it uses, with WatchService.RegisterConsumer. A
+	// rotation's status then lists the caller only as a consumer, and not also in `recipients`.
+	Consumer bool `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	// fetch all permitted fields of one secret; cannot be combined with `refs`, `encrypted` or
+	// `pipeline`
+	Whole         *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InjectRequest) Reset() {
@@ -1619,9 +1636,9 @@ func (x *InjectRequest) GetExecution() string {
 	return ""
 }
 
-func (x *InjectRequest) GetSealed() []*InjectRequest_Sealed {
+func (x *InjectRequest) GetEncrypted() []*InjectRequest_EncryptedVariable {
 	if x != nil {
-		return x.Sealed
+		return x.Encrypted
 	}
 	return nil
 }
@@ -1655,19 +1672,24 @@ func (x *InjectRequest) GetWhole() *InjectRequest_Whole {
 }
 
 type InjectResponse struct {
-	state          protoimpl.MessageState     `protogen:"open.v1"`
-	Values         []*InjectResponse_Value    `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
-	ClusterId      string                     `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Principal      string                     `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`                                  // the caller; part of the HPKE info
-	UntilUnix      int64                      `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`               // the recorded expiry, if the request had a lifetime
-	Variables      []*InjectResponse_Variable `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`                                  // the request's encrypted variables in order, then the pipeline's variables by name
-	Pipeline       string                     `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                                    // VAULT/NAME, if the request had sealed or pipeline
-	Missing        []string                   `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // encrypted variables that the pipeline expects but the request did not supply
-	OfflineSeconds uint32                     `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may cache the values; 0: no caching
-	Warnings       []string                   `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`                                   // human-readable: the fields of a #* reference that were skipped
-	Whole          *InjectResponse_Whole      `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state     protoimpl.MessageState  `protogen:"open.v1"`
+	Values    []*InjectResponse_Value `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	ClusterId string                  `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Principal string                  `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"` // the caller's name, which is needed to rebuild the HPKE info for decryption
+	// Secret rotations keep the values valid at least until this time. It is set only if the request
+	// has lifetime_seconds.
+	UntilUnix int64 `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
+	// first the request's `encrypted` entries in order, then the pipeline's variables sorted by name
+	Variables []*InjectResponse_Variable `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
+	// VAULT/NAME of the caller's pipeline; set if the request has `encrypted` or `pipeline`
+	Pipeline       string   `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
+	Missing        []string `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // encrypted variables that the pipeline expects but the request did not supply
+	OfflineSeconds uint32   `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may cache the values; 0: no caching
+	// messages about fields that were skipped when a wildcard reference (#*) was expanded
+	Warnings      []string              `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Whole         *InjectResponse_Whole `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InjectResponse) Reset() {
@@ -1772,7 +1794,7 @@ func (x *InjectResponse) GetWhole() *InjectResponse_Whole {
 
 type ListInjectableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: next from the previous page
+	After         string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: the `next` field of the previous response
 	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1879,8 +1901,8 @@ type ListSecretsRequest struct {
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Prefix        string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	After         string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`   // continue after this path
-	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // 0: 1000, the maximum
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // encrypted in the audit record
+	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // maximum number of results; 0 means 1000, which is also the upper limit
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // the caller's justification; stored encrypted in the audit record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2065,7 +2087,7 @@ func (x *VersionsRequest) GetWithMetadata() bool {
 type VersionsResponse struct {
 	state         protoimpl.MessageState   `protogen:"open.v1"`
 	Items         []*VersionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	Current       uint32                   `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // set even if that version is destroyed; 0: none
+	Current       uint32                   `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // number of the current version, even if it is destroyed; 0 if there is none
 	Metadata      *SecretMetadata          `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2123,11 +2145,13 @@ func (x *VersionsResponse) GetMetadata() *SecretMetadata {
 }
 
 type ChangeVersionsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Versions      []uint32               `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"` // empty: the current one (not for Destroy)
-	Lenient       bool                   `protobuf:"varint,4,opt,name=lenient,proto3" json:"lenient,omitempty"`          // skip versions that are missing or destroyed; NOT_FOUND if none is left
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// empty means the current version, except that Destroy requires explicit versions
+	Versions []uint32 `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
+	// skip missing or destroyed versions; fail with NOT_FOUND only if all are skipped
+	Lenient       bool `protobuf:"varint,4,opt,name=lenient,proto3" json:"lenient,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2281,7 +2305,7 @@ func (*PurgeResponse) Descriptor() ([]byte, []int) {
 // SecretMetadata is stored unencrypted, like the name of its secret.
 type SecretMetadata struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Custom        map[string]string      `protobuf:"bytes,1,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 64 keys of 128 bytes, with values of 512 bytes
+	Custom        map[string]string      `protobuf:"bytes,1,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 64 entries; keys up to 128 bytes, values up to 512 bytes
 	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	UpdatedUnix   int64                  `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2345,9 +2369,9 @@ type PutMetadataRequest struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Custom        map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; must not contain secret values
 	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
-	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // drop all other entries
-	MustExist     bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // NOT_FOUND if the path has neither versions nor metadata
-	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // encrypted in the audit record
+	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // if true, remove all existing entries that are not in `custom`
+	MustExist     bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // if true, fail with NOT_FOUND if the path has neither versions nor metadata
+	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // the caller's justification; stored encrypted in the audit record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2558,12 +2582,12 @@ func (x *GetIdentityRequest) GetPrincipal() string {
 type GetIdentityResponse struct {
 	state         protoimpl.MessageState            `protogen:"open.v1"`
 	Identity      *Identity                         `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	Pipelines     []string                          `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`                                 // the pipelines that it may run, as VAULT/NAME
+	Pipelines     []string                          `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`                                 // the pipelines that the principal may run, as VAULT/NAME
 	Policies      []string                          `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`                                   // the policies that mention the principal
-	LastLoginUnix int64                             `protobuf:"varint,4,opt,name=last_login_unix,json=lastLoginUnix,proto3" json:"last_login_unix,omitempty"` // 0: no login in the retained audit records
+	LastLoginUnix int64                             `protobuf:"varint,4,opt,name=last_login_unix,json=lastLoginUnix,proto3" json:"last_login_unix,omitempty"` // 0 if the retained audit records contain no login
 	Credentials   []*GetIdentityResponse_Credential `protobuf:"bytes,5,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	Consumers     []*GetIdentityResponse_Consumer   `protobuf:"bytes,6,rep,name=consumers,proto3" json:"consumers,omitempty"`
-	More          bool                              `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"` // a list was truncated at 100 items
+	More          bool                              `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"` // true if one of the lists was truncated to 100 items
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2648,10 +2672,11 @@ func (x *GetIdentityResponse) GetMore() bool {
 }
 
 type StopIdentityRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Rotate        []string               `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"` // secrets to rotate, as VAULT/PATH; at most 100; those without a rotation are skipped
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	// up to 100 secrets to rotate, as VAULT/PATH; those with no rotation configured are skipped
+	Rotate        []string `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"`
+	Reason        string   `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2708,9 +2733,10 @@ func (x *StopIdentityRequest) GetReason() string {
 }
 
 type ListGrantsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2761,10 +2787,11 @@ func (x *ListGrantsRequest) GetAfter() string {
 
 type Grant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// KIND/NAME: secret-id, certificate, join-token, password, binding, issuer or policy.
+	// KIND/NAME, where KIND is secret-id, certificate, join-token, password, binding, issuer or
+	// policy.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // human-readable, such as "workload/train logs in"
-	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0: never
+	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // what the grant allows, such as "workload/train logs in"
+	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0 if the grant never expires
 	UsedUnix      int64  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`          // time of last use; 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2971,8 +2998,8 @@ func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
 type CreateUserRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: no password login
-	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // if empty, the user cannot log in with a password
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3031,10 +3058,10 @@ func (x *CreateUserRequest) GetPasswordText() string {
 type SetPasswordRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: disable password login
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // if empty, password login is disabled
 	Current       []byte                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`                                // the current password; required when users change their own
-	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
-	CurrentText   string                 `protobuf:"bytes,16,opt,name=current_text,json=currentText,proto3" json:"current_text,omitempty"`    // alternative to current for JSON clients
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
+	CurrentText   string                 `protobuf:"bytes,16,opt,name=current_text,json=currentText,proto3" json:"current_text,omitempty"`    // the current password as text, for JSON clients
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3173,8 +3200,9 @@ func (x *Identity) GetRoles() []string {
 }
 
 type ListIdentitiesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3271,7 +3299,7 @@ func (x *ListIdentitiesResponse) GetNext() string {
 type DisableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Enable        bool                   `protobuf:"varint,2,opt,name=enable,proto3" json:"enable,omitempty"` // true: re-enable
+	Enable        bool                   `protobuf:"varint,2,opt,name=enable,proto3" json:"enable,omitempty"` // if true, re-enable the user or workload instead of disabling it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3417,8 +3445,9 @@ func (x *RoleResponse) GetRoles() []string {
 }
 
 type ListRolesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3559,8 +3588,8 @@ func (x *CreateWorkloadRequest) GetName() string {
 type CreateSecretIDRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
-	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // number of logins allowed; 0: one
+	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 1 hour
+	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // number of logins allowed; 0 means 1
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3671,8 +3700,8 @@ func (x *CreateSecretIDResponse) GetExpiresUnix() int64 {
 type IssueCertificateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`                      // "user/alice" or "workload/train"
-	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`                                  // DER PKCS#10, P-256
-	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 24 h
+	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`                                  // PKCS#10 certificate request in DER, for a P-256 key
+	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 24 hours
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3863,7 +3892,7 @@ func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
 type PutPolicyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // Cedar
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // policy text in the Cedar language
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3989,8 +4018,9 @@ func (x *Policy) GetCreatedUnix() int64 {
 }
 
 type ListPoliciesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4209,11 +4239,13 @@ func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
 }
 
 type ExplainRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // "user/alice"
-	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`       // "reveal"
-	Resource      string                 `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`   // "ml/db/main", a vault "ml", a field "ml/db#password", a reference, or empty for the system
-	Pipeline      string                 `protobuf:"bytes,4,opt,name=pipeline,proto3" json:"pipeline,omitempty"`   // the pipeline that the principal would run, as VAULT/NAME
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // such as "user/alice"
+	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`       // such as "reveal"
+	// a vault ("ml"), secret ("ml/db"), field ("ml/db#password") or hizo:// reference; empty for the
+	// cluster itself
+	Resource      string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
+	Pipeline      string `protobuf:"bytes,4,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // the pipeline that the principal would run, as VAULT/NAME
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4365,12 +4397,14 @@ func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
 }
 
 type ExplainResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Allowed       bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
-	Policies      []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
-	Errors        []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
-	Missing       []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
-	Only          []string               `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"` // if the request names no field: the only references to the secret that are allowed
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Allowed  bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
+	Policies []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	Errors   []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
+	Missing  []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	// Set if the request names a whole secret but only parts of it are allowed. It lists the
+	// references to those parts.
+	Only          []string `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4453,7 +4487,7 @@ type AuditRecord struct {
 	Outcome    string                 `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
 	Count      uint32                 `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
-	// The next four fields come from the private part of the record, which only Auditors can read.
+	// The next four fields come from the encrypted part of the record, which only Auditors can read.
 	ClientAddress string            `protobuf:"bytes,12,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string            `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`
 	RequestId     string            `protobuf:"bytes,14,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -4606,10 +4640,12 @@ func (x *AuditRecord) GetLeafHash() []byte {
 }
 
 type TailRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // 0 with follow: the newest `last` records
-	Last          uint32                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
-	Follow        bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sequence number of the first record to return. If it is 0 and `last` or `follow` is set, the
+	// stream starts with the most recent records instead, and `last` says how many.
+	From          uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	Last          uint32 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Follow        bool   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4667,20 +4703,21 @@ func (x *TailRequest) GetFollow() bool {
 
 type SearchRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
-	AsPipeline  string                 `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // VAULT/NAME: only requests that users made as this pipeline
+	AsPipeline  string                 `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // VAULT/NAME: only requests that users made while running this pipeline
 	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
+	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // an exact resource name, or a prefix that ends in "/"
 	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`     // one action, or a comma-separated list
 	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
 	SinceUnixMs int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	UntilUnixMs int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // 0: 1000, the maximum
-	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
-	// The continuation from the previous page. If the filters and the login are unchanged, this call
-	// is not audited again.
-	Continuation       []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
-	Claim              string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"`                                                        // NAME=VALUE: only records of logins with this claim
-	ReleasesAndDenials bool   `protobuf:"varint,11,opt,name=releases_and_denials,json=releasesAndDenials,proto3" json:"releases_and_denials,omitempty"` // only records that released a value or denied a request
+	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // maximum number of results; 0 means 1000, which is also the upper limit
+	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // return only records with a lower sequence number; 0 starts at the newest record
+	// The `continuation` field of the previous response. It proves that the query was already
+	// audited, so this page adds no audit record. It is valid only with the same filters and token.
+	Continuation []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	Claim        string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only records of logins with this claim
+	// only records of denied requests and of secret values that left the cluster
+	ReleasesAndDenials bool `protobuf:"varint,11,opt,name=releases_and_denials,json=releasesAndDenials,proto3" json:"releases_and_denials,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -4802,10 +4839,10 @@ func (x *SearchRequest) GetReleasesAndDenials() bool {
 type SearchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: this is the last page
-	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // pass it in the request that continues at next_before
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // value of `before` for the next page; 0 on the last page
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // send this in the request for the next page
 	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
-	Skipped       *uint64                `protobuf:"varint,6,opt,name=skipped,proto3,oneof" json:"skipped,omitempty"`                                    // number of records between before and next_before that did not match
+	Skipped       *uint64                `protobuf:"varint,6,opt,name=skipped,proto3,oneof" json:"skipped,omitempty"`                                    // number of records that were scanned for this page but did not match
 	ReachedUnixMs *int64                 `protobuf:"varint,7,opt,name=reached_unix_ms,json=reachedUnixMs,proto3,oneof" json:"reached_unix_ms,omitempty"` // time of the last record scanned for this page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4883,12 +4920,12 @@ func (x *SearchResponse) GetReachedUnixMs() int64 {
 	return 0
 }
 
-// AuditGap is set if a query reaches back to records that exist only in the archive. The response
-// may then be incomplete.
+// AuditGap is set if a query covers old records that the nodes have deleted and only the archive
+// still has. The response may then be incomplete.
 type AuditGap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FirstSequence uint64                 `protobuf:"varint,1,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"` // the oldest record that the nodes retain
-	FirstUnixMs   int64                  `protobuf:"varint,2,opt,name=first_unix_ms,json=firstUnixMs,proto3" json:"first_unix_ms,omitempty"`     // time of that record
+	FirstUnixMs   int64                  `protobuf:"varint,2,opt,name=first_unix_ms,json=firstUnixMs,proto3" json:"first_unix_ms,omitempty"`     // time of the oldest retained record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4940,13 +4977,13 @@ func (x *AuditGap) GetFirstUnixMs() int64 {
 type WhoRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // a secret, a lease role or a pipeline: VAULT/NAME
-	Field         string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // a field or an encrypted variable; releases of all fields match too
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0: all
+	Field         string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // name of a field or encrypted variable; records that cover all fields also match
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0 means all versions
 	Principal     string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
-	How           []string               `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"` // as in Release; none: all
+	How           []string               `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"` // filter on Release.how; empty means no filter
 	SinceUnixMs   int64                  `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	UntilUnixMs   int64                  `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // limit, before and continuation: see SearchRequest
+	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // `limit`, `before` and `continuation` paginate as in SearchRequest
 	Before        uint64                 `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
 	Continuation  []byte                 `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5056,7 +5093,7 @@ func (x *WhoRequest) GetContinuation() []byte {
 type WhoResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Releases      []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: this is the last page. Other pages can be empty too
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // value of `before` for the next page; 0 on the last page. Other pages may be empty
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
 	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5121,7 +5158,8 @@ func (x *WhoResponse) GetGap() *AuditGap {
 	return nil
 }
 
-// Release is an audit record of a value leaving the cluster.
+// Release describes one occasion on which a secret value left the cluster, according to the audit
+// log.
 type Release struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Sequence   uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
@@ -5129,12 +5167,12 @@ type Release struct {
 	Principal  string                 `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
 	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "connect", "upstream.check", "lease.admin", "rotation", "backup"
 	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
-	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // field or variable; empty: all fields
+	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // name of the field or variable; empty means all fields
 	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // secret version; 0 for a backup, which contains all versions
 	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or digest of the encrypted variable
-	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that a user ran
+	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that the principal was running; set only for users
 	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
-	// Only for Auditors.
+	// The next two fields are set only if the caller has the Auditor role.
 	ClientAddress string `protobuf:"bytes,11,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5256,14 +5294,15 @@ func (x *Release) GetReason() string {
 }
 
 type WhatRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Claim         string                 `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only values received by logins with this claim, such as one job. Auditors only
-	SinceUnixMs   int64                  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs   int64                  `protobuf:"varint,4,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"` // limit, before and continuation: see SearchRequest
-	Before        uint64                 `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"`
-	Continuation  []byte                 `protobuf:"bytes,7,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	// NAME=VALUE: only logins with this claim, such as those of one CI job; requires the Auditor role
+	Claim         string `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"`
+	SinceUnixMs   int64  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64  `protobuf:"varint,4,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"` // `limit`, `before` and `continuation` paginate as in SearchRequest
+	Before        uint64 `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte `protobuf:"bytes,7,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5349,8 +5388,8 @@ func (x *WhatRequest) GetContinuation() []byte {
 
 type WhatResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Values        []*ReceivedValue       `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`                            // sorted by last release, newest first
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // as in WhoResponse
+	Values        []*ReceivedValue       `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`                            // most recently received first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // value of `before` for the next page; see WhoResponse.next_before
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
 	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5417,15 +5456,21 @@ func (x *WhatResponse) GetGap() *AuditGap {
 
 type ReceivedValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // identifies the value. If a later page repeats a key, keep the first entry
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // identifies the value across pages; if a later page repeats a key, ignore that entry
 	Last  *Release               `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
-	// "valid"; "unknown": it may still work outside the cluster; "rotated": the fields that a
-	// rotation changes are no longer valid; "ended": expired or revoked.
+	// Whether the value still works:
+	//   - "valid": it does.
+	//   - "unknown": it may still work outside the cluster.
+	//   - "rotated": the fields that a rotation changes are no longer valid.
+	//   - "expired": it is a lease or ID token that has expired or was revoked.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	Why   string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"` // human-readable explanation
-	// "rotate": call RotationService/Run for last.resource; "revoke": call LeaseService/Revoke for
-	// last.id; "replace": change the value manually on the server that accepts it; "wait": the
-	// cluster is revoking it. Empty: no action is needed.
+	// How to invalidate the value:
+	//   - "rotate": call RotationService/Run for last.resource.
+	//   - "revoke": call LeaseService/Revoke for last.id.
+	//   - "replace": change the value manually on the server that accepts it.
+	//   - "wait": the cluster is already revoking it.
+	//   - Empty: no action is needed.
 	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5499,7 +5544,7 @@ func (x *ReceivedValue) GetRemedy() string {
 type ExportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"` // 0: up to the newest checkpoint
+	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"` // 0 exports up to the newest signed checkpoint of the audit log
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5641,7 +5686,7 @@ type ProveResponse struct {
 	Record        *AuditRecord           `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	Leaf          []byte                 `protobuf:"bytes,2,opt,name=leaf,proto3" json:"leaf,omitempty"`
 	Path          [][]byte               `protobuf:"bytes,3,rep,name=path,proto3" json:"path,omitempty"`
-	Checkpoint    string                 `protobuf:"bytes,4,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // signed note
+	Checkpoint    string                 `protobuf:"bytes,4,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // signed checkpoint of the audit log, in the "signed note" text format
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5804,7 +5849,7 @@ type InitRequest struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	BootstrapToken  string                 `protobuf:"bytes,1,opt,name=bootstrap_token,json=bootstrapToken,proto3" json:"bootstrap_token,omitempty"`
 	Name            string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Operators       []string               `protobuf:"bytes,3,rep,name=operators,proto3" json:"operators,omitempty"` // age recipients, one share each
+	KeyHolders      []string               `protobuf:"bytes,3,rep,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"` // the key holders' public keys (age recipients); each gets one share
 	Threshold       uint32                 `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"`
 	RequireHardware bool                   `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
 	Link            bool                   `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // also create a one-time link for the first SecurityEngineer
@@ -5856,9 +5901,9 @@ func (x *InitRequest) GetName() string {
 	return ""
 }
 
-func (x *InitRequest) GetOperators() []string {
+func (x *InitRequest) GetKeyHolders() []string {
 	if x != nil {
-		return x.Operators
+		return x.KeyHolders
 	}
 	return nil
 }
@@ -5888,11 +5933,11 @@ type InitResponse struct {
 	state                 protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId             string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	CaPem                 []byte                 `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	OperatorShares        [][]byte               `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"` // armored age files, in the order of operators
+	KeyHolderShares       [][]byte               `protobuf:"bytes,3,rep,name=key_holder_shares,json=keyHolderShares,proto3" json:"key_holder_shares,omitempty"` // one ASCII-armored age file per key holder, in request order
 	EnrollmentCode        string                 `protobuf:"bytes,4,opt,name=enrollment_code,json=enrollmentCode,proto3" json:"enrollment_code,omitempty"`
 	EnrollmentExpiresUnix int64                  `protobuf:"varint,5,opt,name=enrollment_expires_unix,json=enrollmentExpiresUnix,proto3" json:"enrollment_expires_unix,omitempty"`
-	Trust                 string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // genesis fingerprint, for audit verify --trust
-	LinkCode              string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // empty if the link could not be created
+	Trust                 string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // trust anchor for verifying the audit log offline with `hizo audit verify --trust`
+	LinkCode              string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // code of the requested one-time link; empty if the link could not be created
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -5941,9 +5986,9 @@ func (x *InitResponse) GetCaPem() []byte {
 	return nil
 }
 
-func (x *InitResponse) GetOperatorShares() [][]byte {
+func (x *InitResponse) GetKeyHolderShares() [][]byte {
 	if x != nil {
-		return x.OperatorShares
+		return x.KeyHolderShares
 	}
 	return nil
 }
@@ -6033,10 +6078,11 @@ type StatusResponse struct {
 	Version           string                 `protobuf:"bytes,17,opt,name=version,proto3" json:"version,omitempty"`
 	ClusterTimeUnixMs int64                  `protobuf:"varint,18,opt,name=cluster_time_unix_ms,json=clusterTimeUnixMs,proto3" json:"cluster_time_unix_ms,omitempty"`
 	Warnings          []string               `protobuf:"bytes,19,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`                                  // feature level that the cluster has agreed on
-	UnsealAddr        *string                `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"` // this node's client address; set only while it is sealed
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"` // feature level (protocol version) that all members have agreed to use
+	// this node's API address, for sending key shares; set only while the node is sealed
+	UnsealAddr    *string `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -6316,13 +6362,14 @@ type Member struct {
 	Voter          bool                   `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
 	Leader         bool                   `protobuf:"varint,9,opt,name=leader,proto3" json:"leader,omitempty"`
 	HoldsShare     bool                   `protobuf:"varint,10,opt,name=holds_share,json=holdsShare,proto3" json:"holds_share,omitempty"`
-	NonVoter       bool                   `protobuf:"varint,11,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`                // has no vote until it is promoted
-	Level          uint32                 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`                                      // highest feature level that the member supports
-	UnreachableMs  int64                  `protobuf:"varint,13,opt,name=unreachable_ms,json=unreachableMs,proto3" json:"unreachable_ms,omitempty"` // time since the leader last heard from the member; 0: reachable
-	AppliedIndex   uint64                 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`    // as of the member's last response; 0: no response yet
-	LagMs          int64                  `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                         // replication lag; 0: caught up
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	NonVoter       bool                   `protobuf:"varint,11,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`                // true if the member has no Raft vote until it is promoted
+	Level          uint32                 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`                                      // highest feature level (protocol version) that the member supports
+	UnreachableMs  int64                  `protobuf:"varint,13,opt,name=unreachable_ms,json=unreachableMs,proto3" json:"unreachable_ms,omitempty"` // time since the leader last heard from the member; 0 if the member is reachable
+	// last Raft index that the member reported as applied; 0 if it has not responded yet
+	AppliedIndex  uint64 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	LagMs         int64  `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"` // replication lag; 0 if the member has caught up
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -6601,15 +6648,17 @@ func (x *AttestRequest) GetRootsPem() []byte {
 }
 
 type AttestResponse struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	KeyFingerprint    string                 `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // fingerprint of the attested identity key, for ApproveRequest
-	Manufacturer      string                 `protobuf:"bytes,2,opt,name=manufacturer,proto3" json:"manufacturer,omitempty"`                           // manufacturer, model and version come from the TPM's certificate
-	Model             string                 `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
-	Version           string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	EndorsementKey    string                 `protobuf:"bytes,5,opt,name=endorsement_key,json=endorsementKey,proto3" json:"endorsement_key,omitempty"`          // hex SHA-256 of its PKIX encoding; identifies the TPM permanently
-	Issuer            string                 `protobuf:"bytes,6,opt,name=issuer,proto3" json:"issuer,omitempty"`                                                // subject of the vendor's certificate
-	IssuerFingerprint string                 `protobuf:"bytes,7,opt,name=issuer_fingerprint,json=issuerFingerprint,proto3" json:"issuer_fingerprint,omitempty"` // SHA-256 of that certificate, in hex
-	Verifier          string                 `protobuf:"bytes,8,opt,name=verifier,proto3" json:"verifier,omitempty"`                                            // the node that verified the proof
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// fingerprint of the member's attested identity key; pass it in ApproveRequest
+	KeyFingerprint string `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
+	Manufacturer   string `protobuf:"bytes,2,opt,name=manufacturer,proto3" json:"manufacturer,omitempty"` // manufacturer, model and version come from the TPM's certificate
+	Model          string `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
+	Version        string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	// hex SHA-256 of the TPM's endorsement key (PKIX encoding), which never changes
+	EndorsementKey    string `protobuf:"bytes,5,opt,name=endorsement_key,json=endorsementKey,proto3" json:"endorsement_key,omitempty"`
+	Issuer            string `protobuf:"bytes,6,opt,name=issuer,proto3" json:"issuer,omitempty"`                                                // subject of the TPM vendor's CA certificate
+	IssuerFingerprint string `protobuf:"bytes,7,opt,name=issuer_fingerprint,json=issuerFingerprint,proto3" json:"issuer_fingerprint,omitempty"` // hex SHA-256 of the TPM vendor's CA certificate
+	Verifier          string `protobuf:"bytes,8,opt,name=verifier,proto3" json:"verifier,omitempty"`                                            // the node that verified the attestation
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -6700,6 +6749,7 @@ func (x *AttestResponse) GetVerifier() string {
 	return ""
 }
 
+// if node is empty, the most up-to-date voter becomes the leader
 type TransferLeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -6747,7 +6797,7 @@ func (x *TransferLeaderRequest) GetNode() string {
 type TransferLeaderResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	LeaderId      string                 `protobuf:"bytes,1,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	LeaderAddr    string                 `protobuf:"bytes,2,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"` // the leader's client address
+	LeaderAddr    string                 `protobuf:"bytes,2,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"` // address of the leader's client API
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6932,7 +6982,7 @@ type MembershipSettings struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	StabilizeMs    int64                  `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3" json:"stabilize_ms,omitempty"`              // how long a member must be caught up before it becomes a voter
 	CleanUpAfterMs int64                  `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3" json:"clean_up_after_ms,omitempty"` // remove a member that is unreachable for this long; 0: never
-	Set            bool                   `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`                                                 // false: the defaults
+	Set            bool                   `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`                                                 // false if the settings were never changed, so these are the defaults
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -6990,8 +7040,8 @@ func (x *MembershipSettings) GetSet() bool {
 
 type SetMembershipRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	StabilizeMs    *int64                 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3,oneof" json:"stabilize_ms,omitempty"`              // absent: no change
-	CleanUpAfterMs *int64                 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3,oneof" json:"clean_up_after_ms,omitempty"` // 0: off
+	StabilizeMs    *int64                 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3,oneof" json:"stabilize_ms,omitempty"`              // if unset, the setting is not changed
+	CleanUpAfterMs *int64                 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3,oneof" json:"clean_up_after_ms,omitempty"` // 0 disables the automatic removal of unreachable members
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7145,10 +7195,12 @@ func (x *UnsealResponse) GetNeed() uint32 {
 }
 
 type ApproveAccessRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	CodeHash      []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // the code itself is never sent
-	Share         string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	LinkFor       string                 `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"` // if set, the code is a one-time link for this user, the only SecurityEngineer
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	CodeHash []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // hash of the enrollment code; the code itself is never sent
+	Share    string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// If set, the approved code is a one-time link for this existing user, instead of an enrollment
+	// code. The user must be the only SecurityEngineer.
+	LinkFor       string `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7206,10 +7258,10 @@ func (x *ApproveAccessRequest) GetLinkFor() string {
 
 type ApproveAccessResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Have          uint32                 `protobuf:"varint,1,opt,name=have,proto3" json:"have,omitempty"`                                  // key holders who approved this code
+	Have          uint32                 `protobuf:"varint,1,opt,name=have,proto3" json:"have,omitempty"`                                  // number of key holders who approved this code
 	Need          uint32                 `protobuf:"varint,2,opt,name=need,proto3" json:"need,omitempty"`                                  // approvals required
-	Others        uint32                 `protobuf:"varint,3,opt,name=others,proto3" json:"others,omitempty"`                              // key holders who approved a different code
-	ExpiresUnix   int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // expiry of the code, once it is approved
+	Others        uint32                 `protobuf:"varint,3,opt,name=others,proto3" json:"others,omitempty"`                              // number of key holders who approved a different code
+	ExpiresUnix   int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // when the code expires; set once enough key holders have approved it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7348,7 +7400,7 @@ type JoinTokenRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	TtlSeconds     int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
+	TtlSeconds     int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 1 hour
 	NonVoter       bool                   `protobuf:"varint,4,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`       // join as a non-voter
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -7467,7 +7519,7 @@ func (x *JoinTokenResponse) GetExpiresUnix() int64 {
 type ApproveRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // SHA-256 in hex of the key that the member must have
+	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // hex SHA-256 of the public key that the member must have
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7652,7 +7704,7 @@ type FieldsRequest_Ref struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7711,8 +7763,9 @@ func (x *FieldsRequest_Ref) GetVersion() uint32 {
 type FieldsResponse_Field struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// One number per ref; 0 if that version lacks the field. With compare, equal values get equal
-	// numbers, starting at 1. Without it, every present field gets 1.
+	// One number for each requested version, in request order. It is 0 if that version lacks the
+	// field. If `compare` is set, versions with equal values get the same number, starting at 1.
+	// Otherwise every version that has the field gets 1.
 	Groups        []uint32 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7767,7 +7820,7 @@ type InjectRequest_Ref struct {
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Field         string                 `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
-	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0: current
+	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7830,28 +7883,28 @@ func (x *InjectRequest_Ref) GetVersion() uint32 {
 	return 0
 }
 
-type InjectRequest_Sealed struct {
+type InjectRequest_EncryptedVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // variable name
-	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // hizo:v1:…
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // the ciphertext, which starts with "hizo:v1:"
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *InjectRequest_Sealed) Reset() {
-	*x = InjectRequest_Sealed{}
+func (x *InjectRequest_EncryptedVariable) Reset() {
+	*x = InjectRequest_EncryptedVariable{}
 	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *InjectRequest_Sealed) String() string {
+func (x *InjectRequest_EncryptedVariable) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*InjectRequest_Sealed) ProtoMessage() {}
+func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
-func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
+func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -7863,19 +7916,19 @@ func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use InjectRequest_Sealed.ProtoReflect.Descriptor instead.
-func (*InjectRequest_Sealed) Descriptor() ([]byte, []int) {
+// Deprecated: Use InjectRequest_EncryptedVariable.ProtoReflect.Descriptor instead.
+func (*InjectRequest_EncryptedVariable) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 1}
 }
 
-func (x *InjectRequest_Sealed) GetName() string {
+func (x *InjectRequest_EncryptedVariable) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *InjectRequest_Sealed) GetText() string {
+func (x *InjectRequest_EncryptedVariable) GetText() string {
 	if x != nil {
 		return x.Text
 	}
@@ -7886,9 +7939,9 @@ type InjectRequest_Whole struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
-	// Return the secret's versions instead of values. With an empty path, return the paths in the
-	// vault that the caller's pipeline references.
+	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
+	// If true, return the secret's list of versions instead of its values. If `path` is also empty,
+	// return the paths in the vault that the caller's pipeline references.
 	Describe      bool `protobuf:"varint,4,opt,name=describe,proto3" json:"describe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7953,10 +8006,12 @@ func (x *InjectRequest_Whole) GetDescribe() bool {
 }
 
 type InjectResponse_Value struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	Sealed        []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"` // HPKE base mode: enc ‖ ciphertext, info binds cluster, principal, reference and version
-	AuditSequence uint64                 `protobuf:"varint,3,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// The value, encrypted to execution_key with HPKE base mode: the encapsulated key, followed by
+	// the ciphertext. The HPKE info contains the cluster, principal, reference and version.
+	Sealed        []byte `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	AuditSequence uint64 `protobuf:"varint,3,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8015,12 +8070,15 @@ func (x *InjectResponse_Value) GetAuditSequence() uint64 {
 type InjectResponse_Variable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The source of the value: the reference as the pipeline declares it, or seal:<hex SHA-256 of
-	// the ciphertext>. It is part of the HPKE info. Leases have no value here; LeaseService.Issue
-	// returns it.
-	Source        string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"` // as in Value, the info binds cluster, principal, pipeline, variable and source
+	// Where the value comes from: the reference that the pipeline declares or, for an encrypted
+	// variable, sha256:<hex digest of the ciphertext>. It is part of the HPKE info. If it refers to
+	// a lease, this message has no value, and the caller gets the credential from
+	// LeaseService.Issue.
+	Source  string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
+	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The value, encrypted like Value.sealed. The HPKE info contains the cluster, principal,
+	// pipeline, variable and source.
+	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	AuditSequence uint64 `protobuf:"varint,5,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8092,14 +8150,15 @@ func (x *InjectResponse_Variable) GetAuditSequence() uint64 {
 }
 
 type InjectResponse_Whole struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Sealed        map[string][]byte      `protobuf:"bytes,3,rep,name=sealed,proto3" json:"sealed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by field; as in Value
-	JsonFields    []string               `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                                 // as in PutRequest
-	Versions      *VersionsResponse      `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`                                                                       // set for describe; omits the authors
-	Paths         []string               `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"`                                                                             // for describe with an empty path; sorted
-	Metadata      *SecretMetadata        `protobuf:"bytes,7,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Version     uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	CreatedUnix int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Sealed      map[string][]byte      `protobuf:"bytes,3,rep,name=sealed,proto3" json:"sealed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // values by field name, encrypted like Value.sealed
+	JsonFields  []string               `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                                 // names of the fields whose value is JSON; see PutRequest.json_fields
+	// set if the request set `describe`; does not say who created each version
+	Versions      *VersionsResponse `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`
+	Paths         []string          `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"` // set if the request set `describe` with an empty path; sorted
+	Metadata      *SecretMetadata   `protobuf:"bytes,7,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8382,7 +8441,7 @@ func (x *VersionsResponse_Item) GetDeletedUnix() int64 {
 type GetIdentityResponse_Credential struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // "login", "certificate", "secret-id"
-	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // human-readable; for a login, its method and claims
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // human-readable description; for a login, it names the login method and claims
 	ExpiresUnix   int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8577,10 +8636,13 @@ func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
 
 type GetPermissionsResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For a secret: inject, reveal, versions, put, delete, undelete, destroy. For a vault: list, and inject by the caller's pipeline.
+	// Names of the actions that the caller may perform. For a secret, the possible names are
+	// "inject", "reveal", "versions", "put", "delete", "undelete" and "destroy". For a vault, they
+	// are "list" and "inject". There, "inject" means that the caller's pipeline gives access to a
+	// secret in the vault.
 	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
-	// Set for a vault on which the caller has none of these actions, if a policy allows it to
-	// inject or describe some path in the vault.
+	// Set only for a vault whose `actions` list is empty. It is true if a policy allows the
+	// "inject" or "versions" action on at least one secret in the vault.
 	SomeSecret    bool `protobuf:"varint,2,opt,name=some_secret,json=someSecret,proto3" json:"some_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8790,12 +8852,12 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
 	"\tTextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcc\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe8\x04\n" +
 	"\rInjectRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.InjectRequest.RefR\x04refs\x12#\n" +
 	"\rexecution_key\x18\x02 \x01(\fR\fexecutionKey\x12\x1c\n" +
-	"\texecution\x18\x03 \x01(\tR\texecution\x125\n" +
-	"\x06sealed\x18\x04 \x03(\v2\x1d.hizo.v1.InjectRequest.SealedR\x06sealed\x12\x1a\n" +
+	"\texecution\x18\x03 \x01(\tR\texecution\x12F\n" +
+	"\tencrypted\x18\x04 \x03(\v2(.hizo.v1.InjectRequest.EncryptedVariableR\tencrypted\x12\x1a\n" +
 	"\bpipeline\x18\x05 \x01(\bR\bpipeline\x12)\n" +
 	"\x10lifetime_seconds\x18\n" +
 	" \x01(\rR\x0flifetimeSeconds\x12\x1a\n" +
@@ -8805,8 +8867,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05field\x18\x03 \x01(\tR\x05field\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\rR\aversion\x1a0\n" +
-	"\x06Sealed\x12\x12\n" +
+	"\aversion\x18\x04 \x01(\rR\aversion\x1a;\n" +
+	"\x11EncryptedVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x1ag\n" +
 	"\x05Whole\x12\x14\n" +
@@ -9198,19 +9260,20 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"checkpoint\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12 \n" +
 	"\ftime_unix_ms\x18\x03 \x01(\x03R\n" +
-	"timeUnixMs\"\xc5\x01\n" +
+	"timeUnixMs\"\xc8\x01\n" +
 	"\vInitRequest\x12'\n" +
 	"\x0fbootstrap_token\x18\x01 \x01(\tR\x0ebootstrapToken\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
-	"\toperators\x18\x03 \x03(\tR\toperators\x12\x1c\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
+	"\vkey_holders\x18\x03 \x03(\tR\n" +
+	"keyHolders\x12\x1c\n" +
 	"\tthreshold\x18\x04 \x01(\rR\tthreshold\x12)\n" +
 	"\x10require_hardware\x18\x05 \x01(\bR\x0frequireHardware\x12\x12\n" +
-	"\x04link\x18\x06 \x01(\bR\x04link\"\x81\x02\n" +
+	"\x04link\x18\x06 \x01(\bR\x04link\"\x84\x02\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x15\n" +
-	"\x06ca_pem\x18\x02 \x01(\fR\x05caPem\x12'\n" +
-	"\x0foperator_shares\x18\x03 \x03(\fR\x0eoperatorShares\x12'\n" +
+	"\x06ca_pem\x18\x02 \x01(\fR\x05caPem\x12*\n" +
+	"\x11key_holder_shares\x18\x03 \x03(\fR\x0fkeyHolderShares\x12'\n" +
 	"\x0fenrollment_code\x18\x04 \x01(\tR\x0eenrollmentCode\x126\n" +
 	"\x17enrollment_expires_unix\x18\x05 \x01(\x03R\x15enrollmentExpiresUnix\x12\x14\n" +
 	"\x05trust\x18\x06 \x01(\tR\x05trust\x12\x1b\n" +
@@ -9442,155 +9505,155 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 
 var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 147)
 var file_hizov1_hizo_proto_goTypes = []any{
-	(*LoginRequest)(nil),                   // 0: hizo.v1.LoginRequest
-	(*LoginWorkloadRequest)(nil),           // 1: hizo.v1.LoginWorkloadRequest
-	(*LoginCertificateRequest)(nil),        // 2: hizo.v1.LoginCertificateRequest
-	(*LoginTokenRequest)(nil),              // 3: hizo.v1.LoginTokenRequest
-	(*LoginSPIFFERequest)(nil),             // 4: hizo.v1.LoginSPIFFERequest
-	(*EnrollRequest)(nil),                  // 5: hizo.v1.EnrollRequest
-	(*LoginResponse)(nil),                  // 6: hizo.v1.LoginResponse
-	(*LogoutRequest)(nil),                  // 7: hizo.v1.LogoutRequest
-	(*LogoutResponse)(nil),                 // 8: hizo.v1.LogoutResponse
-	(*RenewRequest)(nil),                   // 9: hizo.v1.RenewRequest
-	(*WhoAmIRequest)(nil),                  // 10: hizo.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                 // 11: hizo.v1.WhoAmIResponse
-	(*CreateVaultRequest)(nil),             // 12: hizo.v1.CreateVaultRequest
-	(*Vault)(nil),                          // 13: hizo.v1.Vault
-	(*ListVaultsRequest)(nil),              // 14: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),             // 15: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                     // 16: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),                  // 17: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),                  // 18: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),                 // 19: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),                    // 20: hizo.v1.PutResponse
-	(*RevealRequest)(nil),                  // 21: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),                 // 22: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),                  // 23: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),                 // 24: hizo.v1.InjectResponse
-	(*ListInjectableRequest)(nil),          // 25: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),         // 26: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),             // 27: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),            // 28: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                // 29: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),               // 30: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),          // 31: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                   // 32: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                  // 33: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                 // 34: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),             // 35: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),            // 36: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),         // 37: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),             // 38: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),            // 39: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),            // 40: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),              // 41: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                          // 42: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),             // 43: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),             // 44: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),            // 45: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),              // 46: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),             // 47: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                       // 48: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),          // 49: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),         // 50: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                 // 51: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                    // 52: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),                   // 53: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),               // 54: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),              // 55: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),          // 56: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),          // 57: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),         // 58: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),        // 59: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),       // 60: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),            // 61: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),           // 62: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),               // 63: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                         // 64: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),            // 65: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),           // 66: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),               // 67: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),            // 68: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),           // 69: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                 // 70: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),          // 71: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),         // 72: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                // 73: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                    // 74: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                    // 75: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                  // 76: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                 // 77: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                       // 78: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                     // 79: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                    // 80: hizo.v1.WhoResponse
-	(*Release)(nil),                        // 81: hizo.v1.Release
-	(*WhatRequest)(nil),                    // 82: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                   // 83: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                  // 84: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                  // 85: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                    // 86: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                   // 87: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                  // 88: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),              // 89: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),             // 90: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                    // 91: hizo.v1.InitRequest
-	(*InitResponse)(nil),                   // 92: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                  // 93: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                 // 94: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                 // 95: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                // 96: hizo.v1.MembersResponse
-	(*Member)(nil),                         // 97: hizo.v1.Member
-	(*PromoteRequest)(nil),                 // 98: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                  // 99: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                  // 100: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                 // 101: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),          // 102: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),         // 103: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),             // 104: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),            // 105: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),           // 106: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),             // 107: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),           // 108: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                  // 109: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                 // 110: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),           // 111: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),          // 112: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                    // 113: hizo.v1.SealRequest
-	(*SealResponse)(nil),                   // 114: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),               // 115: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),              // 116: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                 // 117: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),              // 118: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                  // 119: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                 // 120: hizo.v1.RemoveResponse
-	nil,                                    // 121: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                    // 122: hizo.v1.PutRequest.FieldsEntry
-	nil,                                    // 123: hizo.v1.PutRequest.TextEntry
-	nil,                                    // 124: hizo.v1.UpdateRequest.SetEntry
-	nil,                                    // 125: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),              // 126: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),           // 127: hizo.v1.FieldsResponse.Field
-	nil,                                    // 128: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                    // 129: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),              // 130: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),           // 131: hizo.v1.InjectRequest.Sealed
-	(*InjectRequest_Whole)(nil),            // 132: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),           // 133: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),        // 134: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),           // 135: hizo.v1.InjectResponse.Whole
-	nil,                                    // 136: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),  // 137: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),       // 138: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),          // 139: hizo.v1.VersionsResponse.Item
-	nil,                                    // 140: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                    // 141: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil), // 142: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),   // 143: hizo.v1.GetIdentityResponse.Consumer
-	(*ListRolesResponse_Binding)(nil),      // 144: hizo.v1.ListRolesResponse.Binding
-	(*GetPermissionsResponse_Item)(nil),    // 145: hizo.v1.GetPermissionsResponse.Item
-	nil,                                    // 146: hizo.v1.AuditRecord.ClaimsEntry
-	(*WhoCanRequest)(nil),                  // 147: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                 // 148: hizo.v1.WhoCanResponse
+	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
+	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
+	(*LoginCertificateRequest)(nil),         // 2: hizo.v1.LoginCertificateRequest
+	(*LoginTokenRequest)(nil),               // 3: hizo.v1.LoginTokenRequest
+	(*LoginSPIFFERequest)(nil),              // 4: hizo.v1.LoginSPIFFERequest
+	(*EnrollRequest)(nil),                   // 5: hizo.v1.EnrollRequest
+	(*LoginResponse)(nil),                   // 6: hizo.v1.LoginResponse
+	(*LogoutRequest)(nil),                   // 7: hizo.v1.LogoutRequest
+	(*LogoutResponse)(nil),                  // 8: hizo.v1.LogoutResponse
+	(*RenewRequest)(nil),                    // 9: hizo.v1.RenewRequest
+	(*WhoAmIRequest)(nil),                   // 10: hizo.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                  // 11: hizo.v1.WhoAmIResponse
+	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
+	(*Vault)(nil),                           // 13: hizo.v1.Vault
+	(*ListVaultsRequest)(nil),               // 14: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 15: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 16: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 17: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 18: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 19: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 20: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 21: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 22: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 23: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 24: hizo.v1.InjectResponse
+	(*ListInjectableRequest)(nil),           // 25: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 26: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 27: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 28: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 29: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 30: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 31: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 32: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 33: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 34: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 35: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 36: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 37: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 38: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 39: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 40: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 41: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 42: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 43: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 44: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 45: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 46: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 47: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 48: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 49: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 50: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 51: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 52: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),                    // 53: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 54: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 55: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 56: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 57: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 58: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 59: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 60: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 61: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 62: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 63: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 64: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 65: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 66: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 67: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 68: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 69: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 70: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 71: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 72: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 73: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 74: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 75: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 76: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 77: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 78: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 79: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 80: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 81: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 82: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 83: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 84: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 85: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 86: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 87: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 88: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 89: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 90: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 91: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 92: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 93: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 94: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 95: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 96: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 97: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 98: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 99: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 100: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 101: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 102: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 103: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 104: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 105: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 106: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 107: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 108: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 109: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 110: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 111: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 112: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 113: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 114: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 115: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 116: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 117: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 118: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 119: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 120: hizo.v1.RemoveResponse
+	nil,                                     // 121: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 122: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 123: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 124: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 125: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 126: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 127: hizo.v1.FieldsResponse.Field
+	nil,                                     // 128: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 129: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 130: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 131: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 132: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 133: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 134: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 135: hizo.v1.InjectResponse.Whole
+	nil,                                     // 136: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 137: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 138: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 139: hizo.v1.VersionsResponse.Item
+	nil,                                     // 140: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 141: hizo.v1.PutMetadataRequest.CustomEntry
+	(*GetIdentityResponse_Credential)(nil),  // 142: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 143: hizo.v1.GetIdentityResponse.Consumer
+	(*ListRolesResponse_Binding)(nil),       // 144: hizo.v1.ListRolesResponse.Binding
+	(*GetPermissionsResponse_Item)(nil),     // 145: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 146: hizo.v1.AuditRecord.ClaimsEntry
+	(*WhoCanRequest)(nil),                   // 147: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 148: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
 	121, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
@@ -9605,7 +9668,7 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	129, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
 	34,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
 	130, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	131, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	131, // 12: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
 	132, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
 	133, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
 	134, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable

@@ -49,13 +49,15 @@ const (
 type AuthServiceClient interface {
 	// Login authenticates a user with a password.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A retry
-	// with the same request id and client key revokes the first token and returns a new one.
+	// LoginWorkload authenticates a workload with a secret ID, a credential that allows a limited
+	// number of logins. A retry with the same request ID and client_key revokes the first token and
+	// returns a new one.
 	LoginWorkload(ctx context.Context, in *LoginWorkloadRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginCertificate authenticates with the client certificate of the TLS connection.
 	LoginCertificate(ctx context.Context, in *LoginCertificateRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a JWT-SVID).
-	// A retry with the same request id and client key revokes the first token and returns a new one.
+	// A retry with the same request ID and client_key revokes the access token from the first
+	// attempt, and returns a new one.
 	LoginToken(ctx context.Context, in *LoginTokenRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption) (*LoginResponse, error)
@@ -170,13 +172,15 @@ func (c *authServiceClient) WhoAmI(ctx context.Context, in *WhoAmIRequest, opts 
 type AuthServiceServer interface {
 	// Login authenticates a user with a password.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
-	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A retry
-	// with the same request id and client key revokes the first token and returns a new one.
+	// LoginWorkload authenticates a workload with a secret ID, a credential that allows a limited
+	// number of logins. A retry with the same request ID and client_key revokes the first token and
+	// returns a new one.
 	LoginWorkload(context.Context, *LoginWorkloadRequest) (*LoginResponse, error)
 	// LoginCertificate authenticates with the client certificate of the TLS connection.
 	LoginCertificate(context.Context, *LoginCertificateRequest) (*LoginResponse, error)
 	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a JWT-SVID).
-	// A retry with the same request id and client key revokes the first token and returns a new one.
+	// A retry with the same request ID and client_key revokes the access token from the first
+	// attempt, and returns a new one.
 	LoginToken(context.Context, *LoginTokenRequest) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(context.Context, *LoginSPIFFERequest) (*LoginResponse, error)
@@ -614,33 +618,34 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SecretServiceClient interface {
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
-	// Update creates a new version from an existing one. Fields that are not mentioned are kept, and
-	// never leave the cluster. It requires the put permission, and creates a version even if no value
-	// changed.
+	// Update creates a new version of a secret from an existing version. Fields that the request does
+	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
+	// version even if no value changed.
 	Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error)
-	// Fields returns the field names of versions and, optionally, which values are equal. It never
-	// returns a value.
+	// Fields returns the field names of the given secret versions. Optionally, it also reports which
+	// versions have equal values in a field. It never returns a value.
 	Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error)
-	// Inject returns values encrypted to the public key of one execution. Users can call it only as a
-	// pipeline. One call can fetch references, encrypted variables, and the variables of the caller's
-	// pipeline.
+	// Inject returns secret values for one run of a job, encrypted to a public key that the run has
+	// generated. A user, unlike a workload, can call it only while running a pipeline. One call can
+	// fetch individual secret fields, decrypt encrypted variables, and fetch all variables of the
+	// caller's pipeline.
 	Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error)
-	// ListInjectable lists the secrets with at least one field that the caller may inject, through
-	// its pipeline or a policy.
+	// ListInjectable lists the secrets of which the caller may fetch at least one field with Inject.
+	// The access may come from the caller's pipeline or from a policy.
 	ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error)
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error)
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
-	// Purge destroys all versions and removes the path, so the next Put creates version 1. It
-	// requires the destroy permission. It fails with CONFLICT while a rotation, a lease role or a
-	// running consumer uses the secret.
+	// Purge destroys all versions of a secret and removes its path, so the next Put creates version
+	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
+	// rotation, a lease role or a registered process (consumer).
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a path, even one without versions. It requires the
-	// put permission.
+	// PutMetadata changes the custom metadata of a secret, even if the secret has no versions yet. It
+	// requires the "put" permission.
 	PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error)
 }
 
@@ -787,33 +792,34 @@ func (c *secretServiceClient) PutMetadata(ctx context.Context, in *PutMetadataRe
 // for forward compatibility.
 type SecretServiceServer interface {
 	Put(context.Context, *PutRequest) (*PutResponse, error)
-	// Update creates a new version from an existing one. Fields that are not mentioned are kept, and
-	// never leave the cluster. It requires the put permission, and creates a version even if no value
-	// changed.
+	// Update creates a new version of a secret from an existing version. Fields that the request does
+	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
+	// version even if no value changed.
 	Update(context.Context, *UpdateRequest) (*PutResponse, error)
-	// Fields returns the field names of versions and, optionally, which values are equal. It never
-	// returns a value.
+	// Fields returns the field names of the given secret versions. Optionally, it also reports which
+	// versions have equal values in a field. It never returns a value.
 	Fields(context.Context, *FieldsRequest) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(context.Context, *RevealRequest) (*RevealResponse, error)
-	// Inject returns values encrypted to the public key of one execution. Users can call it only as a
-	// pipeline. One call can fetch references, encrypted variables, and the variables of the caller's
-	// pipeline.
+	// Inject returns secret values for one run of a job, encrypted to a public key that the run has
+	// generated. A user, unlike a workload, can call it only while running a pipeline. One call can
+	// fetch individual secret fields, decrypt encrypted variables, and fetch all variables of the
+	// caller's pipeline.
 	Inject(context.Context, *InjectRequest) (*InjectResponse, error)
-	// ListInjectable lists the secrets with at least one field that the caller may inject, through
-	// its pipeline or a policy.
+	// ListInjectable lists the secrets of which the caller may fetch at least one field with Inject.
+	// The access may come from the caller's pipeline or from a policy.
 	ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error)
 	List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error)
 	Versions(context.Context, *VersionsRequest) (*VersionsResponse, error)
 	Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
-	// Purge destroys all versions and removes the path, so the next Put creates version 1. It
-	// requires the destroy permission. It fails with CONFLICT while a rotation, a lease role or a
-	// running consumer uses the secret.
+	// Purge destroys all versions of a secret and removes its path, so the next Put creates version
+	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
+	// rotation, a lease role or a registered process (consumer).
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a path, even one without versions. It requires the
-	// put permission.
+	// PutMetadata changes the custom metadata of a secret, even if the secret has no versions yet. It
+	// requires the "put" permission.
 	PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }
@@ -1222,14 +1228,17 @@ type IdentityServiceClient interface {
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(ctx context.Context, in *RevokeTokensRequest, opts ...grpc.CallOption) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions that a user created and that are still valid.
+	// ListGrants lists the credentials and permissions (grants) that a given user has created and
+	// that are still valid.
 	ListGrants(ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption) (*ListGrantsResponse, error)
-	// RevokeGrant revokes one grant, and the tokens that were issued through it.
+	// RevokeGrant revokes one credential or permission that ListGrants returned, and the tokens that
+	// were issued through it.
 	RevokeGrant(ctx context.Context, in *RevokeGrantRequest, opts ...grpc.CallOption) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(ctx context.Context, in *GetIdentityRequest, opts ...grpc.CallOption) (*GetIdentityResponse, error)
-	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without a
-	// grace period. AuditService/What reports which values are no longer valid.
+	// Stop atomically disables a user or workload, revokes its leases, and starts the requested
+	// secret rotations without a grace period. Afterwards, AuditService.What shows which of the
+	// secret values that the principal received are no longer valid.
 	Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error)
 }
 
@@ -1430,14 +1439,17 @@ type IdentityServiceServer interface {
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(context.Context, *RevokeTokensRequest) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions that a user created and that are still valid.
+	// ListGrants lists the credentials and permissions (grants) that a given user has created and
+	// that are still valid.
 	ListGrants(context.Context, *ListGrantsRequest) (*ListGrantsResponse, error)
-	// RevokeGrant revokes one grant, and the tokens that were issued through it.
+	// RevokeGrant revokes one credential or permission that ListGrants returned, and the tokens that
+	// were issued through it.
 	RevokeGrant(context.Context, *RevokeGrantRequest) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(context.Context, *GetIdentityRequest) (*GetIdentityResponse, error)
-	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without a
-	// grace period. AuditService/What reports which values are no longer valid.
+	// Stop atomically disables a user or workload, revokes its leases, and starts the requested
+	// secret rotations without a grace period. Afterwards, AuditService.What shows which of the
+	// secret values that the principal received are no longer valid.
 	Stop(context.Context, *StopIdentityRequest) (*Identity, error)
 	mustEmbedUnimplementedIdentityServiceServer()
 }
@@ -1927,11 +1939,11 @@ type PolicyServiceClient interface {
 	DeletePolicy(ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption) (*DeletePolicyResponse, error)
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error)
-	// Who lists the principals that can access the value of a secret, how, and what a draft policy
-	// would change. It requires the SecurityEngineer role.
+	// Who lists the principals that can access the value of a secret, and what gives them access. It
+	// can also show what a draft policy would change. It requires the SecurityEngineer role.
 	Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error)
-	// GetPermissions returns the caller's permissions on vaults and secrets, whether or not they
-	// exist.
+	// GetPermissions returns the caller's permissions on the given vaults and secrets. These do not
+	// need to exist.
 	GetPermissions(ctx context.Context, in *GetPermissionsRequest, opts ...grpc.CallOption) (*GetPermissionsResponse, error)
 }
 
@@ -2023,11 +2035,11 @@ type PolicyServiceServer interface {
 	DeletePolicy(context.Context, *DeletePolicyRequest) (*DeletePolicyResponse, error)
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(context.Context, *ExplainRequest) (*ExplainResponse, error)
-	// Who lists the principals that can access the value of a secret, how, and what a draft policy
-	// would change. It requires the SecurityEngineer role.
+	// Who lists the principals that can access the value of a secret, and what gives them access. It
+	// can also show what a draft policy would change. It requires the SecurityEngineer role.
 	Who(context.Context, *WhoCanRequest) (*WhoCanResponse, error)
-	// GetPermissions returns the caller's permissions on vaults and secrets, whether or not they
-	// exist.
+	// GetPermissions returns the caller's permissions on the given vaults and secrets. These do not
+	// need to exist.
 	GetPermissions(context.Context, *GetPermissionsRequest) (*GetPermissionsResponse, error)
 	mustEmbedUnimplementedPolicyServiceServer()
 }
@@ -2262,16 +2274,17 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuditServiceClient interface {
 	Tail(ctx context.Context, in *TailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AuditRecord], error)
-	// Search queries the audit log. Like Who and What, it rejects a name that has never existed, and
-	// suggests the closest match.
+	// Search queries the audit log. If a filter names something that has never existed, the call
+	// fails and suggests the closest existing name. The Who and What methods do the same.
 	Search(ctx context.Context, in *SearchRequest, opts ...grpc.CallOption) (*SearchResponse, error)
-	// Who lists the releases of a value, newest first. It requires the Auditor or SecurityEngineer
-	// role.
+	// Who lists the occasions on which a secret value left the cluster, newest first. It requires the
+	// Auditor or SecurityEngineer role.
 	Who(ctx context.Context, in *WhoRequest, opts ...grpc.CallOption) (*WhoResponse, error)
-	// What lists the values that a principal received, whether each is still valid, and how to revoke
-	// it. It requires the same permission as Who.
+	// What lists the secret values that a principal has received. For each, it says whether the value
+	// is still valid and how to revoke it. It requires the Auditor or SecurityEngineer role.
 	What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error)
-	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
+	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
+	// docs/audit-format.md.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error)
 	Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error)
 	LatestCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
@@ -2378,16 +2391,17 @@ func (c *auditServiceClient) LatestCheckpoint(ctx context.Context, in *Checkpoin
 // for forward compatibility.
 type AuditServiceServer interface {
 	Tail(*TailRequest, grpc.ServerStreamingServer[AuditRecord]) error
-	// Search queries the audit log. Like Who and What, it rejects a name that has never existed, and
-	// suggests the closest match.
+	// Search queries the audit log. If a filter names something that has never existed, the call
+	// fails and suggests the closest existing name. The Who and What methods do the same.
 	Search(context.Context, *SearchRequest) (*SearchResponse, error)
-	// Who lists the releases of a value, newest first. It requires the Auditor or SecurityEngineer
-	// role.
+	// Who lists the occasions on which a secret value left the cluster, newest first. It requires the
+	// Auditor or SecurityEngineer role.
 	Who(context.Context, *WhoRequest) (*WhoResponse, error)
-	// What lists the values that a principal received, whether each is still valid, and how to revoke
-	// it. It requires the same permission as Who.
+	// What lists the secret values that a principal has received. For each, it says whether the value
+	// is still valid and how to revoke it. It requires the Auditor or SecurityEngineer role.
 	What(context.Context, *WhatRequest) (*WhatResponse, error)
-	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
+	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
+	// docs/audit-format.md.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error
 	Prove(context.Context, *ProveRequest) (*ProveResponse, error)
 	LatestCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)
@@ -2622,14 +2636,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type ClusterServiceClient interface {
-	// Init creates a cluster on an uninitialized node. The token is in the node's bootstrap file.
+	// Init creates a cluster on an uninitialized node. The request needs the bootstrap token, which
+	// the node writes to a file in its data directory.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
-	// Unseal submits one key holder's share. It requires no token.
+	// Unseal submits one key holder's Shamir share of the root key. It requires no token.
 	Unseal(ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
-	// (break-glass access). It requires no token.
+	// ApproveAccess submits one key holder's approval for break-glass access. Once enough key holders
+	// have approved an enrollment code, the code can create a new user with the SecurityEngineer
+	// role. The call requires no token.
 	ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error)
 	Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error)
 	CreateJoinToken(ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption) (*JoinTokenResponse, error)
@@ -2639,15 +2655,16 @@ type ClusterServiceClient interface {
 	Approve(ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption) (*Member, error)
 	Quarantine(ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption) (*Member, error)
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
-	// Promote makes a member a voter once it has been caught up for the stabilization time. The
-	// member then receives a key share.
+	// Promote makes a member a Raft voter, once the member has kept up with the leader for
+	// MembershipSettings.stabilize_ms. The member then receives a Shamir share of the root key.
 	Promote(ctx context.Context, in *PromoteRequest, opts ...grpc.CallOption) (*Member, error)
-	// Demote makes a voter a non-voter, after resharing the root key among the other voters.
+	// Demote turns a voter into a non-voter. First, the root key is split into new Shamir shares for
+	// the remaining voters.
 	Demote(ctx context.Context, in *DemoteRequest, opts ...grpc.CallOption) (*Member, error)
 	// TransferLeader transfers leadership to another voter.
 	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error)
-	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into the
-	// future.
+	// CorrectTime resets the cluster's replicated time to the time on the voters' clocks. Use it
+	// after a wrong clock has moved the replicated time into the future.
 	CorrectTime(ctx context.Context, in *CorrectTimeRequest, opts ...grpc.CallOption) (*CorrectTimeResponse, error)
 	// GetMembership returns the membership settings. SetMembership changes them.
 	GetMembership(ctx context.Context, in *GetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error)
@@ -2836,14 +2853,16 @@ func (c *clusterServiceClient) SetMembership(ctx context.Context, in *SetMembers
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 type ClusterServiceServer interface {
-	// Init creates a cluster on an uninitialized node. The token is in the node's bootstrap file.
+	// Init creates a cluster on an uninitialized node. The request needs the bootstrap token, which
+	// the node writes to a file in its data directory.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
-	// Unseal submits one key holder's share. It requires no token.
+	// Unseal submits one key holder's Shamir share of the root key. It requires no token.
 	Unseal(context.Context, *UnsealRequest) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
-	// (break-glass access). It requires no token.
+	// ApproveAccess submits one key holder's approval for break-glass access. Once enough key holders
+	// have approved an enrollment code, the code can create a new user with the SecurityEngineer
+	// role. The call requires no token.
 	ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error)
 	Seal(context.Context, *SealRequest) (*SealResponse, error)
 	CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error)
@@ -2853,15 +2872,16 @@ type ClusterServiceServer interface {
 	Approve(context.Context, *ApproveRequest) (*Member, error)
 	Quarantine(context.Context, *QuarantineRequest) (*Member, error)
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
-	// Promote makes a member a voter once it has been caught up for the stabilization time. The
-	// member then receives a key share.
+	// Promote makes a member a Raft voter, once the member has kept up with the leader for
+	// MembershipSettings.stabilize_ms. The member then receives a Shamir share of the root key.
 	Promote(context.Context, *PromoteRequest) (*Member, error)
-	// Demote makes a voter a non-voter, after resharing the root key among the other voters.
+	// Demote turns a voter into a non-voter. First, the root key is split into new Shamir shares for
+	// the remaining voters.
 	Demote(context.Context, *DemoteRequest) (*Member, error)
 	// TransferLeader transfers leadership to another voter.
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error)
-	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into the
-	// future.
+	// CorrectTime resets the cluster's replicated time to the time on the voters' clocks. Use it
+	// after a wrong clock has moved the replicated time into the future.
 	CorrectTime(context.Context, *CorrectTimeRequest) (*CorrectTimeResponse, error)
 	// GetMembership returns the membership settings. SetMembership changes them.
 	GetMembership(context.Context, *GetMembershipRequest) (*MembershipSettings, error)

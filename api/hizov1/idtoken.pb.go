@@ -25,11 +25,11 @@ const (
 
 type IDProvider struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // the iss claim
-	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // "workload/NAME", or empty
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // issuer URL, used as the iss claim of the tokens
+	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // workload that may publish the keys, as "workload/NAME"; may be empty
 	Keys          []*IDProvider_Key      `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`           // oldest first
-	Discovery     string                 `protobuf:"bytes,4,opt,name=discovery,proto3" json:"discovery,omitempty"` // JSON for URL/.well-known/openid-configuration
-	Jwks          string                 `protobuf:"bytes,5,opt,name=jwks,proto3" json:"jwks,omitempty"`           // JSON for URL/jwks.json
+	Discovery     string                 `protobuf:"bytes,4,opt,name=discovery,proto3" json:"discovery,omitempty"` // discovery document to serve at URL/.well-known/openid-configuration
+	Jwks          string                 `protobuf:"bytes,5,opt,name=jwks,proto3" json:"jwks,omitempty"`           // public keys to serve at URL/jwks.json
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,9 +100,10 @@ func (x *IDProvider) GetJwks() string {
 }
 
 type PutIDProviderRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // an https URL without a trailing slash
-	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // a workload that may call PublishIDKeys; empty: only SecurityEngineers
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // an https URL without a trailing slash
+	// a workload that may call PublishIDKeys; if empty, only SecurityEngineers may call it
+	Publisher     string `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,7 +262,7 @@ func (*DeleteIDProviderResponse) Descriptor() ([]byte, []int) {
 
 type RotateIDKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Now           bool                   `protobuf:"varint,1,opt,name=now,proto3" json:"now,omitempty"` // drops all other keys; the new one signs as soon as it is published
+	Now           bool                   `protobuf:"varint,1,opt,name=now,proto3" json:"now,omitempty"` // drop all other keys, and sign with the new key as soon as it is published
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -305,7 +306,7 @@ func (x *RotateIDKeyRequest) GetNow() bool {
 
 type PublishIDKeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Written       []string               `protobuf:"bytes,1,rep,name=written,proto3" json:"written,omitempty"` // ids of the keys that are in the published file
+	Written       []string               `protobuf:"bytes,1,rep,name=written,proto3" json:"written,omitempty"` // IDs of the keys that the caller has written to the published JWKS file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -352,7 +353,7 @@ type SetIDAudienceRequest struct {
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Pipeline      string                 `protobuf:"bytes,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
 	Audience      string                 `protobuf:"bytes,3,opt,name=audience,proto3" json:"audience,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 5 to 3600; 0: 600
+	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // token lifetime, from 5 to 3600; 0 means 600
 	Remove        bool                   `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -462,7 +463,7 @@ func (*SetIDAudienceResponse) Descriptor() ([]byte, []int) {
 type IssueIDTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Audience      string                 `protobuf:"bytes,1,opt,name=audience,proto3" json:"audience,omitempty"`
-	ExecutionKey  []byte                 `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // as in InjectRequest
+	ExecutionKey  []byte                 `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key to which the token is encrypted; see InjectRequest.execution_key
 	Execution     string                 `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -520,9 +521,10 @@ func (x *IssueIDTokenRequest) GetExecution() string {
 }
 
 type IssueIDTokenResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sealed        []byte                 `protobuf:"bytes,1,opt,name=sealed,proto3" json:"sealed,omitempty"` // the JWT, encrypted to the execution key; HPKE info: "hizo/inject/id-token/v1/" and the audience
-	TtlSeconds    uint32                 `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// the JWT, encrypted to execution_key; the HPKE info is "hizo/inject/id-token/v1/" + audience
+	Sealed        []byte `protobuf:"bytes,1,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	TtlSeconds    uint32 `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -575,7 +577,7 @@ type IDProvider_Key struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`                                         // "unpublished", "waiting", "signing", "retired"
-	SignsFromUnix int64                  `protobuf:"varint,3,opt,name=signs_from_unix,json=signsFromUnix,proto3" json:"signs_from_unix,omitempty"` // 0: not published yet
+	SignsFromUnix int64                  `protobuf:"varint,3,opt,name=signs_from_unix,json=signsFromUnix,proto3" json:"signs_from_unix,omitempty"` // when the key starts signing; 0 if it is not published yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

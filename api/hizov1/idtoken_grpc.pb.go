@@ -34,20 +34,22 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IDTokenServiceClient interface {
-	// PutIDProvider creates the provider with its first key, or changes its publisher. The URL is
-	// immutable.
+	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
+	// Later calls can change the publisher, but not the URL.
 	PutIDProvider(ctx context.Context, in *PutIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	GetIDProvider(ctx context.Context, in *GetIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(ctx context.Context, in *DeleteIDProviderRequest, opts ...grpc.CallOption) (*DeleteIDProviderResponse, error)
-	// RotateIDKey generates the next key ahead of schedule.
+	// RotateIDKey generates the next signing key ahead of schedule.
 	RotateIDKey(ctx context.Context, in *RotateIDKeyRequest, opts ...grpc.CallOption) (*IDProvider, error)
-	// PublishIDKeys generates the next key if it is due, and removes retired keys. Call it, write the
-	// files, then call it again with written set.
+	// PublishIDKeys generates the next signing key if it is due, and removes retired keys. Publishing
+	// takes three steps: call this method, write the returned documents to the files that token
+	// verifiers read, and call it again with the key IDs in `written`.
 	PublishIDKeys(ctx context.Context, in *PublishIDKeysRequest, opts ...grpc.CallOption) (*IDProvider, error)
-	// SetIDAudience adds an audience to a pipeline, or removes it.
+	// SetIDAudience allows a pipeline to get ID tokens for an audience, or withdraws that permission.
 	SetIDAudience(ctx context.Context, in *SetIDAudienceRequest, opts ...grpc.CallOption) (*SetIDAudienceResponse, error)
-	// IssueIDToken signs a token for the pipeline that the caller runs, after its audit record has committed.
+	// IssueIDToken returns a signed ID token for the pipeline that the caller runs. The token is
+	// signed only after the call has been audited.
 	IssueIDToken(ctx context.Context, in *IssueIDTokenRequest, opts ...grpc.CallOption) (*IssueIDTokenResponse, error)
 }
 
@@ -133,20 +135,22 @@ func (c *iDTokenServiceClient) IssueIDToken(ctx context.Context, in *IssueIDToke
 // All implementations must embed UnimplementedIDTokenServiceServer
 // for forward compatibility.
 type IDTokenServiceServer interface {
-	// PutIDProvider creates the provider with its first key, or changes its publisher. The URL is
-	// immutable.
+	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
+	// Later calls can change the publisher, but not the URL.
 	PutIDProvider(context.Context, *PutIDProviderRequest) (*IDProvider, error)
 	GetIDProvider(context.Context, *GetIDProviderRequest) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(context.Context, *DeleteIDProviderRequest) (*DeleteIDProviderResponse, error)
-	// RotateIDKey generates the next key ahead of schedule.
+	// RotateIDKey generates the next signing key ahead of schedule.
 	RotateIDKey(context.Context, *RotateIDKeyRequest) (*IDProvider, error)
-	// PublishIDKeys generates the next key if it is due, and removes retired keys. Call it, write the
-	// files, then call it again with written set.
+	// PublishIDKeys generates the next signing key if it is due, and removes retired keys. Publishing
+	// takes three steps: call this method, write the returned documents to the files that token
+	// verifiers read, and call it again with the key IDs in `written`.
 	PublishIDKeys(context.Context, *PublishIDKeysRequest) (*IDProvider, error)
-	// SetIDAudience adds an audience to a pipeline, or removes it.
+	// SetIDAudience allows a pipeline to get ID tokens for an audience, or withdraws that permission.
 	SetIDAudience(context.Context, *SetIDAudienceRequest) (*SetIDAudienceResponse, error)
-	// IssueIDToken signs a token for the pipeline that the caller runs, after its audit record has committed.
+	// IssueIDToken returns a signed ID token for the pipeline that the caller runs. The token is
+	// signed only after the call has been audited.
 	IssueIDToken(context.Context, *IssueIDTokenRequest) (*IssueIDTokenResponse, error)
 	mustEmbedUnimplementedIDTokenServiceServer()
 }

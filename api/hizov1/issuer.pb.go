@@ -30,18 +30,18 @@ type Issuer struct {
 	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                        // the iss claim; for SPIFFE, the trust domain ("spiffe://example.org")
 	Audiences     []string               `protobuf:"bytes,4,rep,name=audiences,proto3" json:"audiences,omitempty"`            // default: "hizo:" followed by the cluster id
 	Algorithms    []string               `protobuf:"bytes,5,rep,name=algorithms,proto3" json:"algorithms,omitempty"`          // default: RS256 and ES256
-	Keys          []byte                 `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS or a trust bundle; empty: fetch the keys
-	KeysUrl       string                 `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // empty: use OIDC discovery
-	Ca            []byte                 `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM
+	Keys          []byte                 `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS or a SPIFFE trust bundle; if empty, the keys are fetched from the issuer
+	KeysUrl       string                 `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // URL of the JWKS; if empty, it is found by OIDC discovery
+	Ca            []byte                 `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM CA certificates for TLS connections to the issuer
 	AllowLocal    bool                   `protobuf:"varint,9,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`
-	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // each token can be used for only one login
-	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // default: 25 h
-	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // output only, like the fields below
+	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // if true, each of the issuer's tokens can be used for only one login
+	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // maximum age of the issuer's tokens; default: 25 hours
+	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // this and the following fields are set by the server
 	CreatedUnix   int64                  `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	// GetIssuer only: what the responding node has observed since it started or the issuer was last
-	// updated.
+	// The following fields are set only by GetIssuer. They show what the responding node has observed
+	// since it started, or since the issuer was last updated.
 	FetchFailure   string `protobuf:"bytes,14,opt,name=fetch_failure,json=fetchFailure,proto3" json:"fetch_failure,omitempty"`          // why the last fetch of the keys failed
-	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when a token with an unknown key was last seen
+	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when a token that was signed with an unknown key was last seen
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -234,8 +234,9 @@ func (x *PutIssuerRequest) GetRevokeLogins() bool {
 }
 
 type ListIssuersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -510,11 +511,11 @@ type Binding struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Issuer        string                 `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`
-	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // all claims must match exactly
-	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // an additional Cedar condition
+	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // claims that the machine must have, with exactly these values
+	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // optional Cedar expression that the claims must also satisfy
 	Carry         []string               `protobuf:"bytes,6,rep,name=carry,proto3" json:"carry,omitempty"`                                         // additional claims to expose to policies in context.claims
-	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // default: 1 h
-	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`                                               // output only, like the fields below
+	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // maximum lifetime of the issued tokens; default: 1 hour
+	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`                                               // this and the following fields are set by the server
 	CreatedUnix   int64                  `protobuf:"varint,9,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -658,8 +659,9 @@ func (x *PutBindingRequest) GetBinding() *Binding {
 }
 
 type ListBindingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

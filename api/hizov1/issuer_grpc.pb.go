@@ -42,7 +42,8 @@ type IssuerServiceClient interface {
 	GetIssuer(ctx context.Context, in *GetIssuerRequest, opts ...grpc.CallOption) (*Issuer, error)
 	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(ctx context.Context, in *DeleteIssuerRequest, opts ...grpc.CallOption) (*DeleteIssuerResponse, error)
-	// PutBinding creates or updates a binding. Tokens whose claims no longer match become invalid.
+	// PutBinding creates or updates a binding. Tokens that were issued through the binding become
+	// invalid if their claims no longer match it.
 	PutBinding(ctx context.Context, in *PutBindingRequest, opts ...grpc.CallOption) (*Binding, error)
 	ListBindings(ctx context.Context, in *ListBindingsRequest, opts ...grpc.CallOption) (*ListBindingsResponse, error)
 	GetBinding(ctx context.Context, in *GetBindingRequest, opts ...grpc.CallOption) (*Binding, error)
@@ -160,7 +161,8 @@ type IssuerServiceServer interface {
 	GetIssuer(context.Context, *GetIssuerRequest) (*Issuer, error)
 	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(context.Context, *DeleteIssuerRequest) (*DeleteIssuerResponse, error)
-	// PutBinding creates or updates a binding. Tokens whose claims no longer match become invalid.
+	// PutBinding creates or updates a binding. Tokens that were issued through the binding become
+	// invalid if their claims no longer match it.
 	PutBinding(context.Context, *PutBindingRequest) (*Binding, error)
 	ListBindings(context.Context, *ListBindingsRequest) (*ListBindingsResponse, error)
 	GetBinding(context.Context, *GetBindingRequest) (*Binding, error)

@@ -122,9 +122,10 @@ func (x *RotateVaultResponse) GetKeyGeneration() uint32 {
 type RotateRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Subject string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	// For operator-shares only: one age recipient per key holder, and the threshold. Empty:
-	// unchanged.
-	Operators     []string `protobuf:"bytes,2,rep,name=operators,proto3" json:"operators,omitempty"`
+	// The next two fields apply only to the subject "key-holder-shares": the age public key of each
+	// key holder, and the number of shares needed to unseal. If they are empty, the current settings
+	// are kept.
+	KeyHolders    []string `protobuf:"bytes,2,rep,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"`
 	Threshold     uint32   `protobuf:"varint,3,opt,name=threshold,proto3" json:"threshold,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -167,9 +168,9 @@ func (x *RotateRequest) GetSubject() string {
 	return ""
 }
 
-func (x *RotateRequest) GetOperators() []string {
+func (x *RotateRequest) GetKeyHolders() []string {
 	if x != nil {
-		return x.Operators
+		return x.KeyHolders
 	}
 	return nil
 }
@@ -252,7 +253,7 @@ func (x *KeySchedule) GetWindow() string {
 type SetKeyScheduleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	Schedule      *KeySchedule           `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"` // unset: remove the schedule
+	Schedule      *KeySchedule           `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"` // if unset, the schedule is removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -305,8 +306,8 @@ type KeyRotation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
 	Schedule      *KeySchedule           `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	NextUnix      int64                  `protobuf:"varint,3,opt,name=next_unix,json=nextUnix,proto3" json:"next_unix,omitempty"`    // 0: on demand only
-	SinceUnix     int64                  `protobuf:"varint,4,opt,name=since_unix,json=sinceUnix,proto3" json:"since_unix,omitempty"` // start of the rotation in progress; 0: none
+	NextUnix      int64                  `protobuf:"varint,3,opt,name=next_unix,json=nextUnix,proto3" json:"next_unix,omitempty"`    // time of the next scheduled rotation; 0 if there is no schedule
+	SinceUnix     int64                  `protobuf:"varint,4,opt,name=since_unix,json=sinceUnix,proto3" json:"since_unix,omitempty"` // start of the rotation in progress; 0 if none is running
 	LastUnix      int64                  `protobuf:"varint,5,opt,name=last_unix,json=lastUnix,proto3" json:"last_unix,omitempty"`    // when the last rotation finished; 0: never
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -378,8 +379,9 @@ func (x *KeyRotation) GetLastUnix() int64 {
 }
 
 type ListKeyRotationsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,8 +487,8 @@ type VaultKeys struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	KeyGeneration    uint32                 `protobuf:"varint,2,opt,name=key_generation,json=keyGeneration,proto3" json:"key_generation,omitempty"`
-	DataKeys         uint64                 `protobuf:"varint,3,opt,name=data_keys,json=dataKeys,proto3" json:"data_keys,omitempty"`                  // wrapped by the newest generation
-	StaleDataKeys    uint64                 `protobuf:"varint,4,opt,name=stale_data_keys,json=staleDataKeys,proto3" json:"stale_data_keys,omitempty"` // wrapped by older generations
+	DataKeys         uint64                 `protobuf:"varint,3,opt,name=data_keys,json=dataKeys,proto3" json:"data_keys,omitempty"`                  // number of per-secret data keys that are encrypted with the vault's newest key
+	StaleDataKeys    uint64                 `protobuf:"varint,4,opt,name=stale_data_keys,json=staleDataKeys,proto3" json:"stale_data_keys,omitempty"` // number of per-secret data keys that are still encrypted with an older key
 	OlderGenerations uint32                 `protobuf:"varint,5,opt,name=older_generations,json=olderGenerations,proto3" json:"older_generations,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -557,26 +559,26 @@ func (x *VaultKeys) GetOlderGenerations() uint32 {
 	return 0
 }
 
-type OperatorSharesRequest struct {
+type KeyHolderSharesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OperatorSharesRequest) Reset() {
-	*x = OperatorSharesRequest{}
+func (x *KeyHolderSharesRequest) Reset() {
+	*x = KeyHolderSharesRequest{}
 	mi := &file_hizov1_keys_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OperatorSharesRequest) String() string {
+func (x *KeyHolderSharesRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OperatorSharesRequest) ProtoMessage() {}
+func (*KeyHolderSharesRequest) ProtoMessage() {}
 
-func (x *OperatorSharesRequest) ProtoReflect() protoreflect.Message {
+func (x *KeyHolderSharesRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -588,37 +590,37 @@ func (x *OperatorSharesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OperatorSharesRequest.ProtoReflect.Descriptor instead.
-func (*OperatorSharesRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use KeyHolderSharesRequest.ProtoReflect.Descriptor instead.
+func (*KeyHolderSharesRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{9}
 }
 
-type OperatorSharesResponse struct {
+type KeyHolderSharesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	InForce       bool                   `protobuf:"varint,1,opt,name=in_force,json=inForce,proto3" json:"in_force,omitempty"`
 	Threshold     uint32                 `protobuf:"varint,2,opt,name=threshold,proto3" json:"threshold,omitempty"`
 	Confirmed     uint32                 `protobuf:"varint,3,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
-	Needed        uint32                 `protobuf:"varint,4,opt,name=needed,proto3" json:"needed,omitempty"` // confirmations required
+	Needed        uint32                 `protobuf:"varint,4,opt,name=needed,proto3" json:"needed,omitempty"` // number of key holders who must confirm their new share
 	ProposedUnix  int64                  `protobuf:"varint,5,opt,name=proposed_unix,json=proposedUnix,proto3" json:"proposed_unix,omitempty"`
-	Shares        []*OperatorShare       `protobuf:"bytes,6,rep,name=shares,proto3" json:"shares,omitempty"`
+	Shares        []*KeyHolderShare      `protobuf:"bytes,6,rep,name=shares,proto3" json:"shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OperatorSharesResponse) Reset() {
-	*x = OperatorSharesResponse{}
+func (x *KeyHolderSharesResponse) Reset() {
+	*x = KeyHolderSharesResponse{}
 	mi := &file_hizov1_keys_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OperatorSharesResponse) String() string {
+func (x *KeyHolderSharesResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OperatorSharesResponse) ProtoMessage() {}
+func (*KeyHolderSharesResponse) ProtoMessage() {}
 
-func (x *OperatorSharesResponse) ProtoReflect() protoreflect.Message {
+func (x *KeyHolderSharesResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -630,77 +632,77 @@ func (x *OperatorSharesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OperatorSharesResponse.ProtoReflect.Descriptor instead.
-func (*OperatorSharesResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use KeyHolderSharesResponse.ProtoReflect.Descriptor instead.
+func (*KeyHolderSharesResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *OperatorSharesResponse) GetInForce() bool {
+func (x *KeyHolderSharesResponse) GetInForce() bool {
 	if x != nil {
 		return x.InForce
 	}
 	return false
 }
 
-func (x *OperatorSharesResponse) GetThreshold() uint32 {
+func (x *KeyHolderSharesResponse) GetThreshold() uint32 {
 	if x != nil {
 		return x.Threshold
 	}
 	return 0
 }
 
-func (x *OperatorSharesResponse) GetConfirmed() uint32 {
+func (x *KeyHolderSharesResponse) GetConfirmed() uint32 {
 	if x != nil {
 		return x.Confirmed
 	}
 	return 0
 }
 
-func (x *OperatorSharesResponse) GetNeeded() uint32 {
+func (x *KeyHolderSharesResponse) GetNeeded() uint32 {
 	if x != nil {
 		return x.Needed
 	}
 	return 0
 }
 
-func (x *OperatorSharesResponse) GetProposedUnix() int64 {
+func (x *KeyHolderSharesResponse) GetProposedUnix() int64 {
 	if x != nil {
 		return x.ProposedUnix
 	}
 	return 0
 }
 
-func (x *OperatorSharesResponse) GetShares() []*OperatorShare {
+func (x *KeyHolderSharesResponse) GetShares() []*KeyHolderShare {
 	if x != nil {
 		return x.Shares
 	}
 	return nil
 }
 
-type OperatorShare struct {
+type KeyHolderShare struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Operator      uint32                 `protobuf:"varint,1,opt,name=operator,proto3" json:"operator,omitempty"` // numbered from 1
+	KeyHolder     uint32                 `protobuf:"varint,1,opt,name=key_holder,json=keyHolder,proto3" json:"key_holder,omitempty"` // number of the key holder, starting at 1
 	Recipient     string                 `protobuf:"bytes,2,opt,name=recipient,proto3" json:"recipient,omitempty"`
-	File          []byte                 `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"` // age-encrypted to the recipient
+	File          []byte                 `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"` // the key share, encrypted with age to the public key in `recipient`
 	ConfirmedUnix int64                  `protobuf:"varint,4,opt,name=confirmed_unix,json=confirmedUnix,proto3" json:"confirmed_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OperatorShare) Reset() {
-	*x = OperatorShare{}
+func (x *KeyHolderShare) Reset() {
+	*x = KeyHolderShare{}
 	mi := &file_hizov1_keys_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OperatorShare) String() string {
+func (x *KeyHolderShare) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OperatorShare) ProtoMessage() {}
+func (*KeyHolderShare) ProtoMessage() {}
 
-func (x *OperatorShare) ProtoReflect() protoreflect.Message {
+func (x *KeyHolderShare) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -712,61 +714,61 @@ func (x *OperatorShare) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OperatorShare.ProtoReflect.Descriptor instead.
-func (*OperatorShare) Descriptor() ([]byte, []int) {
+// Deprecated: Use KeyHolderShare.ProtoReflect.Descriptor instead.
+func (*KeyHolderShare) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *OperatorShare) GetOperator() uint32 {
+func (x *KeyHolderShare) GetKeyHolder() uint32 {
 	if x != nil {
-		return x.Operator
+		return x.KeyHolder
 	}
 	return 0
 }
 
-func (x *OperatorShare) GetRecipient() string {
+func (x *KeyHolderShare) GetRecipient() string {
 	if x != nil {
 		return x.Recipient
 	}
 	return ""
 }
 
-func (x *OperatorShare) GetFile() []byte {
+func (x *KeyHolderShare) GetFile() []byte {
 	if x != nil {
 		return x.File
 	}
 	return nil
 }
 
-func (x *OperatorShare) GetConfirmedUnix() int64 {
+func (x *KeyHolderShare) GetConfirmedUnix() int64 {
 	if x != nil {
 		return x.ConfirmedUnix
 	}
 	return 0
 }
 
-type ConfirmOperatorShareRequest struct {
+type ConfirmKeyHolderShareRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Operator      uint32                 `protobuf:"varint,1,opt,name=operator,proto3" json:"operator,omitempty"`
+	KeyHolder     uint32                 `protobuf:"varint,1,opt,name=key_holder,json=keyHolder,proto3" json:"key_holder,omitempty"`
 	Code          []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ConfirmOperatorShareRequest) Reset() {
-	*x = ConfirmOperatorShareRequest{}
+func (x *ConfirmKeyHolderShareRequest) Reset() {
+	*x = ConfirmKeyHolderShareRequest{}
 	mi := &file_hizov1_keys_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ConfirmOperatorShareRequest) String() string {
+func (x *ConfirmKeyHolderShareRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ConfirmOperatorShareRequest) ProtoMessage() {}
+func (*ConfirmKeyHolderShareRequest) ProtoMessage() {}
 
-func (x *ConfirmOperatorShareRequest) ProtoReflect() protoreflect.Message {
+func (x *ConfirmKeyHolderShareRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -778,45 +780,45 @@ func (x *ConfirmOperatorShareRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ConfirmOperatorShareRequest.ProtoReflect.Descriptor instead.
-func (*ConfirmOperatorShareRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ConfirmKeyHolderShareRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmKeyHolderShareRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ConfirmOperatorShareRequest) GetOperator() uint32 {
+func (x *ConfirmKeyHolderShareRequest) GetKeyHolder() uint32 {
 	if x != nil {
-		return x.Operator
+		return x.KeyHolder
 	}
 	return 0
 }
 
-func (x *ConfirmOperatorShareRequest) GetCode() []byte {
+func (x *ConfirmKeyHolderShareRequest) GetCode() []byte {
 	if x != nil {
 		return x.Code
 	}
 	return nil
 }
 
-type AbortOperatorSharesRequest struct {
+type AbortKeyHolderSharesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AbortOperatorSharesRequest) Reset() {
-	*x = AbortOperatorSharesRequest{}
+func (x *AbortKeyHolderSharesRequest) Reset() {
+	*x = AbortKeyHolderSharesRequest{}
 	mi := &file_hizov1_keys_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AbortOperatorSharesRequest) String() string {
+func (x *AbortKeyHolderSharesRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AbortOperatorSharesRequest) ProtoMessage() {}
+func (*AbortKeyHolderSharesRequest) ProtoMessage() {}
 
-func (x *AbortOperatorSharesRequest) ProtoReflect() protoreflect.Message {
+func (x *AbortKeyHolderSharesRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -828,31 +830,31 @@ func (x *AbortOperatorSharesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AbortOperatorSharesRequest.ProtoReflect.Descriptor instead.
-func (*AbortOperatorSharesRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use AbortKeyHolderSharesRequest.ProtoReflect.Descriptor instead.
+func (*AbortKeyHolderSharesRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{13}
 }
 
-type AbortOperatorSharesResponse struct {
+type AbortKeyHolderSharesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AbortOperatorSharesResponse) Reset() {
-	*x = AbortOperatorSharesResponse{}
+func (x *AbortKeyHolderSharesResponse) Reset() {
+	*x = AbortKeyHolderSharesResponse{}
 	mi := &file_hizov1_keys_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AbortOperatorSharesResponse) String() string {
+func (x *AbortKeyHolderSharesResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AbortOperatorSharesResponse) ProtoMessage() {}
+func (*AbortKeyHolderSharesResponse) ProtoMessage() {}
 
-func (x *AbortOperatorSharesResponse) ProtoReflect() protoreflect.Message {
+func (x *AbortKeyHolderSharesResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_keys_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -864,8 +866,8 @@ func (x *AbortOperatorSharesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AbortOperatorSharesResponse.ProtoReflect.Descriptor instead.
-func (*AbortOperatorSharesResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use AbortKeyHolderSharesResponse.ProtoReflect.Descriptor instead.
+func (*AbortKeyHolderSharesResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{14}
 }
 
@@ -878,10 +880,11 @@ const file_hizov1_keys_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\"R\n" +
 	"\x13RotateVaultResponse\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12%\n" +
-	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\"e\n" +
+	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\"h\n" +
 	"\rRotateRequest\x12\x18\n" +
-	"\asubject\x18\x01 \x01(\tR\asubject\x12\x1c\n" +
-	"\toperators\x18\x02 \x03(\tR\toperators\x12\x1c\n" +
+	"\asubject\x18\x01 \x01(\tR\asubject\x12\x1f\n" +
+	"\vkey_holders\x18\x02 \x03(\tR\n" +
+	"keyHolders\x12\x1c\n" +
 	"\tthreshold\x18\x03 \x01(\rR\tthreshold\"r\n" +
 	"\vKeySchedule\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x03R\feverySeconds\x12\x12\n" +
@@ -910,34 +913,36 @@ const file_hizov1_keys_proto_rawDesc = "" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12\x1b\n" +
 	"\tdata_keys\x18\x03 \x01(\x04R\bdataKeys\x12&\n" +
 	"\x0fstale_data_keys\x18\x04 \x01(\x04R\rstaleDataKeys\x12+\n" +
-	"\x11older_generations\x18\x05 \x01(\rR\x10olderGenerations\"\x17\n" +
-	"\x15OperatorSharesRequest\"\xdc\x01\n" +
-	"\x16OperatorSharesResponse\x12\x19\n" +
+	"\x11older_generations\x18\x05 \x01(\rR\x10olderGenerations\"\x18\n" +
+	"\x16KeyHolderSharesRequest\"\xde\x01\n" +
+	"\x17KeyHolderSharesResponse\x12\x19\n" +
 	"\bin_force\x18\x01 \x01(\bR\ainForce\x12\x1c\n" +
 	"\tthreshold\x18\x02 \x01(\rR\tthreshold\x12\x1c\n" +
 	"\tconfirmed\x18\x03 \x01(\rR\tconfirmed\x12\x16\n" +
 	"\x06needed\x18\x04 \x01(\rR\x06needed\x12#\n" +
-	"\rproposed_unix\x18\x05 \x01(\x03R\fproposedUnix\x12.\n" +
-	"\x06shares\x18\x06 \x03(\v2\x16.hizo.v1.OperatorShareR\x06shares\"\x84\x01\n" +
-	"\rOperatorShare\x12\x1a\n" +
-	"\boperator\x18\x01 \x01(\rR\boperator\x12\x1c\n" +
+	"\rproposed_unix\x18\x05 \x01(\x03R\fproposedUnix\x12/\n" +
+	"\x06shares\x18\x06 \x03(\v2\x17.hizo.v1.KeyHolderShareR\x06shares\"\x88\x01\n" +
+	"\x0eKeyHolderShare\x12\x1d\n" +
+	"\n" +
+	"key_holder\x18\x01 \x01(\rR\tkeyHolder\x12\x1c\n" +
 	"\trecipient\x18\x02 \x01(\tR\trecipient\x12\x12\n" +
 	"\x04file\x18\x03 \x01(\fR\x04file\x12%\n" +
-	"\x0econfirmed_unix\x18\x04 \x01(\x03R\rconfirmedUnix\"M\n" +
-	"\x1bConfirmOperatorShareRequest\x12\x1a\n" +
-	"\boperator\x18\x01 \x01(\rR\boperator\x12\x12\n" +
-	"\x04code\x18\x02 \x01(\fR\x04code\"\x1c\n" +
-	"\x1aAbortOperatorSharesRequest\"\x1d\n" +
-	"\x1bAbortOperatorSharesResponse2\xcd\x04\n" +
+	"\x0econfirmed_unix\x18\x04 \x01(\x03R\rconfirmedUnix\"Q\n" +
+	"\x1cConfirmKeyHolderShareRequest\x12\x1d\n" +
+	"\n" +
+	"key_holder\x18\x01 \x01(\rR\tkeyHolder\x12\x12\n" +
+	"\x04code\x18\x02 \x01(\fR\x04code\"\x1d\n" +
+	"\x1bAbortKeyHolderSharesRequest\"\x1e\n" +
+	"\x1cAbortKeyHolderSharesResponse2\xd6\x04\n" +
 	"\n" +
 	"KeyService\x12H\n" +
 	"\vRotateVault\x12\x1b.hizo.v1.RotateVaultRequest\x1a\x1c.hizo.v1.RotateVaultResponse\x126\n" +
 	"\x06Rotate\x12\x16.hizo.v1.RotateRequest\x1a\x14.hizo.v1.KeyRotation\x12F\n" +
 	"\x0eSetKeySchedule\x12\x1e.hizo.v1.SetKeyScheduleRequest\x1a\x14.hizo.v1.KeyRotation\x12\\\n" +
-	"\x10ListKeyRotations\x12 .hizo.v1.ListKeyRotationsRequest\x1a!.hizo.v1.ListKeyRotationsResponse\"\x03\x90\x02\x01\x12V\n" +
-	"\x0eOperatorShares\x12\x1e.hizo.v1.OperatorSharesRequest\x1a\x1f.hizo.v1.OperatorSharesResponse\"\x03\x90\x02\x01\x12]\n" +
-	"\x14ConfirmOperatorShare\x12$.hizo.v1.ConfirmOperatorShareRequest\x1a\x1f.hizo.v1.OperatorSharesResponse\x12`\n" +
-	"\x13AbortOperatorShares\x12#.hizo.v1.AbortOperatorSharesRequest\x1a$.hizo.v1.AbortOperatorSharesResponseB!Z\x1fgithub.com/hizo/hizo/api/hizov1b\x06proto3"
+	"\x10ListKeyRotations\x12 .hizo.v1.ListKeyRotationsRequest\x1a!.hizo.v1.ListKeyRotationsResponse\"\x03\x90\x02\x01\x12Y\n" +
+	"\x0fKeyHolderShares\x12\x1f.hizo.v1.KeyHolderSharesRequest\x1a .hizo.v1.KeyHolderSharesResponse\"\x03\x90\x02\x01\x12`\n" +
+	"\x15ConfirmKeyHolderShare\x12%.hizo.v1.ConfirmKeyHolderShareRequest\x1a .hizo.v1.KeyHolderSharesResponse\x12c\n" +
+	"\x14AbortKeyHolderShares\x12$.hizo.v1.AbortKeyHolderSharesRequest\x1a%.hizo.v1.AbortKeyHolderSharesResponseB!Z\x1fgithub.com/hizo/hizo/api/hizov1b\x06proto3"
 
 var (
 	file_hizov1_keys_proto_rawDescOnce sync.Once
@@ -953,42 +958,42 @@ func file_hizov1_keys_proto_rawDescGZIP() []byte {
 
 var file_hizov1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_hizov1_keys_proto_goTypes = []any{
-	(*RotateVaultRequest)(nil),          // 0: hizo.v1.RotateVaultRequest
-	(*RotateVaultResponse)(nil),         // 1: hizo.v1.RotateVaultResponse
-	(*RotateRequest)(nil),               // 2: hizo.v1.RotateRequest
-	(*KeySchedule)(nil),                 // 3: hizo.v1.KeySchedule
-	(*SetKeyScheduleRequest)(nil),       // 4: hizo.v1.SetKeyScheduleRequest
-	(*KeyRotation)(nil),                 // 5: hizo.v1.KeyRotation
-	(*ListKeyRotationsRequest)(nil),     // 6: hizo.v1.ListKeyRotationsRequest
-	(*ListKeyRotationsResponse)(nil),    // 7: hizo.v1.ListKeyRotationsResponse
-	(*VaultKeys)(nil),                   // 8: hizo.v1.VaultKeys
-	(*OperatorSharesRequest)(nil),       // 9: hizo.v1.OperatorSharesRequest
-	(*OperatorSharesResponse)(nil),      // 10: hizo.v1.OperatorSharesResponse
-	(*OperatorShare)(nil),               // 11: hizo.v1.OperatorShare
-	(*ConfirmOperatorShareRequest)(nil), // 12: hizo.v1.ConfirmOperatorShareRequest
-	(*AbortOperatorSharesRequest)(nil),  // 13: hizo.v1.AbortOperatorSharesRequest
-	(*AbortOperatorSharesResponse)(nil), // 14: hizo.v1.AbortOperatorSharesResponse
+	(*RotateVaultRequest)(nil),           // 0: hizo.v1.RotateVaultRequest
+	(*RotateVaultResponse)(nil),          // 1: hizo.v1.RotateVaultResponse
+	(*RotateRequest)(nil),                // 2: hizo.v1.RotateRequest
+	(*KeySchedule)(nil),                  // 3: hizo.v1.KeySchedule
+	(*SetKeyScheduleRequest)(nil),        // 4: hizo.v1.SetKeyScheduleRequest
+	(*KeyRotation)(nil),                  // 5: hizo.v1.KeyRotation
+	(*ListKeyRotationsRequest)(nil),      // 6: hizo.v1.ListKeyRotationsRequest
+	(*ListKeyRotationsResponse)(nil),     // 7: hizo.v1.ListKeyRotationsResponse
+	(*VaultKeys)(nil),                    // 8: hizo.v1.VaultKeys
+	(*KeyHolderSharesRequest)(nil),       // 9: hizo.v1.KeyHolderSharesRequest
+	(*KeyHolderSharesResponse)(nil),      // 10: hizo.v1.KeyHolderSharesResponse
+	(*KeyHolderShare)(nil),               // 11: hizo.v1.KeyHolderShare
+	(*ConfirmKeyHolderShareRequest)(nil), // 12: hizo.v1.ConfirmKeyHolderShareRequest
+	(*AbortKeyHolderSharesRequest)(nil),  // 13: hizo.v1.AbortKeyHolderSharesRequest
+	(*AbortKeyHolderSharesResponse)(nil), // 14: hizo.v1.AbortKeyHolderSharesResponse
 }
 var file_hizov1_keys_proto_depIdxs = []int32{
 	3,  // 0: hizo.v1.SetKeyScheduleRequest.schedule:type_name -> hizo.v1.KeySchedule
 	3,  // 1: hizo.v1.KeyRotation.schedule:type_name -> hizo.v1.KeySchedule
 	5,  // 2: hizo.v1.ListKeyRotationsResponse.rotations:type_name -> hizo.v1.KeyRotation
 	8,  // 3: hizo.v1.ListKeyRotationsResponse.vaults:type_name -> hizo.v1.VaultKeys
-	11, // 4: hizo.v1.OperatorSharesResponse.shares:type_name -> hizo.v1.OperatorShare
+	11, // 4: hizo.v1.KeyHolderSharesResponse.shares:type_name -> hizo.v1.KeyHolderShare
 	0,  // 5: hizo.v1.KeyService.RotateVault:input_type -> hizo.v1.RotateVaultRequest
 	2,  // 6: hizo.v1.KeyService.Rotate:input_type -> hizo.v1.RotateRequest
 	4,  // 7: hizo.v1.KeyService.SetKeySchedule:input_type -> hizo.v1.SetKeyScheduleRequest
 	6,  // 8: hizo.v1.KeyService.ListKeyRotations:input_type -> hizo.v1.ListKeyRotationsRequest
-	9,  // 9: hizo.v1.KeyService.OperatorShares:input_type -> hizo.v1.OperatorSharesRequest
-	12, // 10: hizo.v1.KeyService.ConfirmOperatorShare:input_type -> hizo.v1.ConfirmOperatorShareRequest
-	13, // 11: hizo.v1.KeyService.AbortOperatorShares:input_type -> hizo.v1.AbortOperatorSharesRequest
+	9,  // 9: hizo.v1.KeyService.KeyHolderShares:input_type -> hizo.v1.KeyHolderSharesRequest
+	12, // 10: hizo.v1.KeyService.ConfirmKeyHolderShare:input_type -> hizo.v1.ConfirmKeyHolderShareRequest
+	13, // 11: hizo.v1.KeyService.AbortKeyHolderShares:input_type -> hizo.v1.AbortKeyHolderSharesRequest
 	1,  // 12: hizo.v1.KeyService.RotateVault:output_type -> hizo.v1.RotateVaultResponse
 	5,  // 13: hizo.v1.KeyService.Rotate:output_type -> hizo.v1.KeyRotation
 	5,  // 14: hizo.v1.KeyService.SetKeySchedule:output_type -> hizo.v1.KeyRotation
 	7,  // 15: hizo.v1.KeyService.ListKeyRotations:output_type -> hizo.v1.ListKeyRotationsResponse
-	10, // 16: hizo.v1.KeyService.OperatorShares:output_type -> hizo.v1.OperatorSharesResponse
-	10, // 17: hizo.v1.KeyService.ConfirmOperatorShare:output_type -> hizo.v1.OperatorSharesResponse
-	14, // 18: hizo.v1.KeyService.AbortOperatorShares:output_type -> hizo.v1.AbortOperatorSharesResponse
+	10, // 16: hizo.v1.KeyService.KeyHolderShares:output_type -> hizo.v1.KeyHolderSharesResponse
+	10, // 17: hizo.v1.KeyService.ConfirmKeyHolderShare:output_type -> hizo.v1.KeyHolderSharesResponse
+	14, // 18: hizo.v1.KeyService.AbortKeyHolderShares:output_type -> hizo.v1.AbortKeyHolderSharesResponse
 	12, // [12:19] is the sub-list for method output_type
 	5,  // [5:12] is the sub-list for method input_type
 	5,  // [5:5] is the sub-list for extension type_name

@@ -21,37 +21,38 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	KeyService_RotateVault_FullMethodName          = "/hizo.v1.KeyService/RotateVault"
-	KeyService_Rotate_FullMethodName               = "/hizo.v1.KeyService/Rotate"
-	KeyService_SetKeySchedule_FullMethodName       = "/hizo.v1.KeyService/SetKeySchedule"
-	KeyService_ListKeyRotations_FullMethodName     = "/hizo.v1.KeyService/ListKeyRotations"
-	KeyService_OperatorShares_FullMethodName       = "/hizo.v1.KeyService/OperatorShares"
-	KeyService_ConfirmOperatorShare_FullMethodName = "/hizo.v1.KeyService/ConfirmOperatorShare"
-	KeyService_AbortOperatorShares_FullMethodName  = "/hizo.v1.KeyService/AbortOperatorShares"
+	KeyService_RotateVault_FullMethodName           = "/hizo.v1.KeyService/RotateVault"
+	KeyService_Rotate_FullMethodName                = "/hizo.v1.KeyService/Rotate"
+	KeyService_SetKeySchedule_FullMethodName        = "/hizo.v1.KeyService/SetKeySchedule"
+	KeyService_ListKeyRotations_FullMethodName      = "/hizo.v1.KeyService/ListKeyRotations"
+	KeyService_KeyHolderShares_FullMethodName       = "/hizo.v1.KeyService/KeyHolderShares"
+	KeyService_ConfirmKeyHolderShare_FullMethodName = "/hizo.v1.KeyService/ConfirmKeyHolderShare"
+	KeyService_AbortKeyHolderShares_FullMethodName  = "/hizo.v1.KeyService/AbortKeyHolderShares"
 )
 
 // KeyServiceClient is the client API for KeyService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type KeyServiceClient interface {
-	// RotateVault adds a key generation to a vault. The data keys of its versions are rewrapped in
-	// the background. Values do not change.
+	// RotateVault generates a new key for a vault. Each secret version is encrypted with its own data
+	// key, and those data keys are re-encrypted with the new vault key in the background. The secret
+	// values do not change.
 	RotateVault(ctx context.Context, in *RotateVaultRequest, opts ...grpc.CallOption) (*RotateVaultResponse, error)
-	// Rotate starts a key rotation for one subject: root, node-shares, operator-shares, certificates,
-	// vaults or vault/NAME.
+	// Rotate starts a key rotation. The request's subject selects the keys: "root", "node-shares",
+	// "key-holder-shares", "certificates", "vaults" or "vault/NAME".
 	Rotate(ctx context.Context, in *RotateRequest, opts ...grpc.CallOption) (*KeyRotation, error)
-	// SetKeySchedule sets or removes a subject's schedule.
+	// SetKeySchedule sets or removes the rotation schedule for one kind of key (see Rotate).
 	SetKeySchedule(ctx context.Context, in *SetKeyScheduleRequest, opts ...grpc.CallOption) (*KeyRotation, error)
-	// ListKeyRotations lists the subjects that have a schedule or were rotated, and the keys of the
-	// vaults.
+	// ListKeyRotations lists the keys that have a rotation schedule or have been rotated before. It
+	// also returns the state of each vault's keys.
 	ListKeyRotations(ctx context.Context, in *ListKeyRotationsRequest, opts ...grpc.CallOption) (*ListKeyRotationsResponse, error)
-	// OperatorShares returns the key holders' share files: the pending ones if there are any,
-	// otherwise the active ones.
-	OperatorShares(ctx context.Context, in *OperatorSharesRequest, opts ...grpc.CallOption) (*OperatorSharesResponse, error)
-	// ConfirmOperatorShare confirms that a key holder can decrypt the new share.
-	ConfirmOperatorShare(ctx context.Context, in *ConfirmOperatorShareRequest, opts ...grpc.CallOption) (*OperatorSharesResponse, error)
-	// AbortOperatorShares discards the pending shares.
-	AbortOperatorShares(ctx context.Context, in *AbortOperatorSharesRequest, opts ...grpc.CallOption) (*AbortOperatorSharesResponse, error)
+	// KeyHolderShares returns the encrypted files with the key holders' Shamir shares of the root
+	// key. If new shares are waiting for confirmation, it returns those instead of the active shares.
+	KeyHolderShares(ctx context.Context, in *KeyHolderSharesRequest, opts ...grpc.CallOption) (*KeyHolderSharesResponse, error)
+	// ConfirmKeyHolderShare confirms that a key holder can decrypt the new share.
+	ConfirmKeyHolderShare(ctx context.Context, in *ConfirmKeyHolderShareRequest, opts ...grpc.CallOption) (*KeyHolderSharesResponse, error)
+	// AbortKeyHolderShares discards new shares that are still waiting for confirmation.
+	AbortKeyHolderShares(ctx context.Context, in *AbortKeyHolderSharesRequest, opts ...grpc.CallOption) (*AbortKeyHolderSharesResponse, error)
 }
 
 type keyServiceClient struct {
@@ -102,30 +103,30 @@ func (c *keyServiceClient) ListKeyRotations(ctx context.Context, in *ListKeyRota
 	return out, nil
 }
 
-func (c *keyServiceClient) OperatorShares(ctx context.Context, in *OperatorSharesRequest, opts ...grpc.CallOption) (*OperatorSharesResponse, error) {
+func (c *keyServiceClient) KeyHolderShares(ctx context.Context, in *KeyHolderSharesRequest, opts ...grpc.CallOption) (*KeyHolderSharesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(OperatorSharesResponse)
-	err := c.cc.Invoke(ctx, KeyService_OperatorShares_FullMethodName, in, out, cOpts...)
+	out := new(KeyHolderSharesResponse)
+	err := c.cc.Invoke(ctx, KeyService_KeyHolderShares_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *keyServiceClient) ConfirmOperatorShare(ctx context.Context, in *ConfirmOperatorShareRequest, opts ...grpc.CallOption) (*OperatorSharesResponse, error) {
+func (c *keyServiceClient) ConfirmKeyHolderShare(ctx context.Context, in *ConfirmKeyHolderShareRequest, opts ...grpc.CallOption) (*KeyHolderSharesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(OperatorSharesResponse)
-	err := c.cc.Invoke(ctx, KeyService_ConfirmOperatorShare_FullMethodName, in, out, cOpts...)
+	out := new(KeyHolderSharesResponse)
+	err := c.cc.Invoke(ctx, KeyService_ConfirmKeyHolderShare_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *keyServiceClient) AbortOperatorShares(ctx context.Context, in *AbortOperatorSharesRequest, opts ...grpc.CallOption) (*AbortOperatorSharesResponse, error) {
+func (c *keyServiceClient) AbortKeyHolderShares(ctx context.Context, in *AbortKeyHolderSharesRequest, opts ...grpc.CallOption) (*AbortKeyHolderSharesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(AbortOperatorSharesResponse)
-	err := c.cc.Invoke(ctx, KeyService_AbortOperatorShares_FullMethodName, in, out, cOpts...)
+	out := new(AbortKeyHolderSharesResponse)
+	err := c.cc.Invoke(ctx, KeyService_AbortKeyHolderShares_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -136,24 +137,25 @@ func (c *keyServiceClient) AbortOperatorShares(ctx context.Context, in *AbortOpe
 // All implementations must embed UnimplementedKeyServiceServer
 // for forward compatibility.
 type KeyServiceServer interface {
-	// RotateVault adds a key generation to a vault. The data keys of its versions are rewrapped in
-	// the background. Values do not change.
+	// RotateVault generates a new key for a vault. Each secret version is encrypted with its own data
+	// key, and those data keys are re-encrypted with the new vault key in the background. The secret
+	// values do not change.
 	RotateVault(context.Context, *RotateVaultRequest) (*RotateVaultResponse, error)
-	// Rotate starts a key rotation for one subject: root, node-shares, operator-shares, certificates,
-	// vaults or vault/NAME.
+	// Rotate starts a key rotation. The request's subject selects the keys: "root", "node-shares",
+	// "key-holder-shares", "certificates", "vaults" or "vault/NAME".
 	Rotate(context.Context, *RotateRequest) (*KeyRotation, error)
-	// SetKeySchedule sets or removes a subject's schedule.
+	// SetKeySchedule sets or removes the rotation schedule for one kind of key (see Rotate).
 	SetKeySchedule(context.Context, *SetKeyScheduleRequest) (*KeyRotation, error)
-	// ListKeyRotations lists the subjects that have a schedule or were rotated, and the keys of the
-	// vaults.
+	// ListKeyRotations lists the keys that have a rotation schedule or have been rotated before. It
+	// also returns the state of each vault's keys.
 	ListKeyRotations(context.Context, *ListKeyRotationsRequest) (*ListKeyRotationsResponse, error)
-	// OperatorShares returns the key holders' share files: the pending ones if there are any,
-	// otherwise the active ones.
-	OperatorShares(context.Context, *OperatorSharesRequest) (*OperatorSharesResponse, error)
-	// ConfirmOperatorShare confirms that a key holder can decrypt the new share.
-	ConfirmOperatorShare(context.Context, *ConfirmOperatorShareRequest) (*OperatorSharesResponse, error)
-	// AbortOperatorShares discards the pending shares.
-	AbortOperatorShares(context.Context, *AbortOperatorSharesRequest) (*AbortOperatorSharesResponse, error)
+	// KeyHolderShares returns the encrypted files with the key holders' Shamir shares of the root
+	// key. If new shares are waiting for confirmation, it returns those instead of the active shares.
+	KeyHolderShares(context.Context, *KeyHolderSharesRequest) (*KeyHolderSharesResponse, error)
+	// ConfirmKeyHolderShare confirms that a key holder can decrypt the new share.
+	ConfirmKeyHolderShare(context.Context, *ConfirmKeyHolderShareRequest) (*KeyHolderSharesResponse, error)
+	// AbortKeyHolderShares discards new shares that are still waiting for confirmation.
+	AbortKeyHolderShares(context.Context, *AbortKeyHolderSharesRequest) (*AbortKeyHolderSharesResponse, error)
 	mustEmbedUnimplementedKeyServiceServer()
 }
 
@@ -176,14 +178,14 @@ func (UnimplementedKeyServiceServer) SetKeySchedule(context.Context, *SetKeySche
 func (UnimplementedKeyServiceServer) ListKeyRotations(context.Context, *ListKeyRotationsRequest) (*ListKeyRotationsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListKeyRotations not implemented")
 }
-func (UnimplementedKeyServiceServer) OperatorShares(context.Context, *OperatorSharesRequest) (*OperatorSharesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method OperatorShares not implemented")
+func (UnimplementedKeyServiceServer) KeyHolderShares(context.Context, *KeyHolderSharesRequest) (*KeyHolderSharesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeyHolderShares not implemented")
 }
-func (UnimplementedKeyServiceServer) ConfirmOperatorShare(context.Context, *ConfirmOperatorShareRequest) (*OperatorSharesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ConfirmOperatorShare not implemented")
+func (UnimplementedKeyServiceServer) ConfirmKeyHolderShare(context.Context, *ConfirmKeyHolderShareRequest) (*KeyHolderSharesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmKeyHolderShare not implemented")
 }
-func (UnimplementedKeyServiceServer) AbortOperatorShares(context.Context, *AbortOperatorSharesRequest) (*AbortOperatorSharesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method AbortOperatorShares not implemented")
+func (UnimplementedKeyServiceServer) AbortKeyHolderShares(context.Context, *AbortKeyHolderSharesRequest) (*AbortKeyHolderSharesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AbortKeyHolderShares not implemented")
 }
 func (UnimplementedKeyServiceServer) mustEmbedUnimplementedKeyServiceServer() {}
 func (UnimplementedKeyServiceServer) testEmbeddedByValue()                    {}
@@ -278,56 +280,56 @@ func _KeyService_ListKeyRotations_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
-func _KeyService_OperatorShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(OperatorSharesRequest)
+func _KeyService_KeyHolderShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeyHolderSharesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(KeyServiceServer).OperatorShares(ctx, in)
+		return srv.(KeyServiceServer).KeyHolderShares(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: KeyService_OperatorShares_FullMethodName,
+		FullMethod: KeyService_KeyHolderShares_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(KeyServiceServer).OperatorShares(ctx, req.(*OperatorSharesRequest))
+		return srv.(KeyServiceServer).KeyHolderShares(ctx, req.(*KeyHolderSharesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _KeyService_ConfirmOperatorShare_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ConfirmOperatorShareRequest)
+func _KeyService_ConfirmKeyHolderShare_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmKeyHolderShareRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(KeyServiceServer).ConfirmOperatorShare(ctx, in)
+		return srv.(KeyServiceServer).ConfirmKeyHolderShare(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: KeyService_ConfirmOperatorShare_FullMethodName,
+		FullMethod: KeyService_ConfirmKeyHolderShare_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(KeyServiceServer).ConfirmOperatorShare(ctx, req.(*ConfirmOperatorShareRequest))
+		return srv.(KeyServiceServer).ConfirmKeyHolderShare(ctx, req.(*ConfirmKeyHolderShareRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _KeyService_AbortOperatorShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(AbortOperatorSharesRequest)
+func _KeyService_AbortKeyHolderShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AbortKeyHolderSharesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(KeyServiceServer).AbortOperatorShares(ctx, in)
+		return srv.(KeyServiceServer).AbortKeyHolderShares(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: KeyService_AbortOperatorShares_FullMethodName,
+		FullMethod: KeyService_AbortKeyHolderShares_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(KeyServiceServer).AbortOperatorShares(ctx, req.(*AbortOperatorSharesRequest))
+		return srv.(KeyServiceServer).AbortKeyHolderShares(ctx, req.(*AbortKeyHolderSharesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -356,16 +358,16 @@ var KeyService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _KeyService_ListKeyRotations_Handler,
 		},
 		{
-			MethodName: "OperatorShares",
-			Handler:    _KeyService_OperatorShares_Handler,
+			MethodName: "KeyHolderShares",
+			Handler:    _KeyService_KeyHolderShares_Handler,
 		},
 		{
-			MethodName: "ConfirmOperatorShare",
-			Handler:    _KeyService_ConfirmOperatorShare_Handler,
+			MethodName: "ConfirmKeyHolderShare",
+			Handler:    _KeyService_ConfirmKeyHolderShare_Handler,
 		},
 		{
-			MethodName: "AbortOperatorShares",
-			Handler:    _KeyService_AbortOperatorShares_Handler,
+			MethodName: "AbortKeyHolderShares",
+			Handler:    _KeyService_AbortKeyHolderShares_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

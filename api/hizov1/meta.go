@@ -5,15 +5,15 @@ package hizov1
 // Keys of gRPC request and response metadata.
 const (
 	MetaAuthorization = "authorization"   // "Bearer hizo_…"
-	MetaRequestID     = "hizo-request-id" // UUIDv7, the same over all retries of one mutation
+	MetaRequestID     = "hizo-request-id" // a UUIDv7 that stays the same when a request is retried
 	// MetaLeaderGone carries the address (leader_addr) of a leader that the client could not reach.
-	// A node that still considers that address the leader's waits briefly for a new leader instead
-	// of redirecting the client there again.
+	// If the receiving node still believes that the leader is at that address, it waits briefly for
+	// a new leader instead of redirecting the client there again.
 	MetaLeaderGone = "hizo-leader-gone"
-	// MetaPipeline carries the pipeline (VAULT/NAME) that the caller runs. It is required for
-	// users. A workload may send the name of its own pipeline.
+	// MetaPipeline carries the pipeline (VAULT/NAME) that the caller runs. A user must send it in
+	// order to run a pipeline. A workload may omit it, or send the name of its own pipeline.
 	MetaPipeline = "hizo-pipeline"
-	// MetaNotice is a response header with a notice that the client should show once.
+	// MetaNotice is a response header with a message that the client should show to the user once.
 	MetaNotice = "hizo-notice"
 	// MetaReason carries the user's justification for a call that is signed with a passkey, if the
 	// request has no reason field.
@@ -23,78 +23,90 @@ const (
 	MetaPasskey = "hizo-passkey-bin"
 )
 
-// ServerName is a TLS server name in every node's certificate, so that a client can verify a
-// connection that a follower has forwarded to another node.
+// ServerName is the TLS server name that every node's certificate contains. With one shared name, a
+// client can verify the connection even if a follower has forwarded it to another node.
 const ServerName = "cluster.hizo.internal"
 
 // Service names that the gRPC health service accepts in addition to the API's services.
 const (
-	HealthReady  = "hizo.ready"  // a member, unsealed, a leader is known
+	HealthReady  = "hizo.ready"  // the node is an unsealed cluster member and knows the leader
 	HealthLive   = "hizo.live"   // the process responds
-	HealthLeader = "hizo.leader" // ready, and leads
+	HealthLeader = "hizo.leader" // the node is ready and is the leader
 )
 
-// AudiencePrefix, followed by the cluster's id in hex, is the audience of tokens for workload
-// logins, unless their issuer is configured with another one.
+// AudiencePrefix is the start of the default audience for the JWTs with which workloads log in. It
+// is followed by the cluster's ID in hex. An issuer can be configured with other audiences.
 const AudiencePrefix = "hizo:"
 
 // ErrorDomain is the domain in the google.rpc.ErrorInfo of every error.
 const ErrorDomain = "hizo"
 
-// Reasons of errors. They are stable: programs may compare them.
+// Error reasons. They are stable, so programs may rely on them.
 const (
-	ReasonNotLeader            = "NOT_LEADER" // metadata leader_id, leader_addr; both empty while there is none
-	ReasonSealed               = "SEALED"     // metadata sealed_by=command where it lasts until operators unseal
-	ReasonNotInitialized       = "NOT_INITIALIZED"
-	ReasonAlreadyInitialized   = "ALREADY_INITIALIZED"
-	ReasonUnknownOutcome       = "UNKNOWN_OUTCOME" // retry with the same request id
+	// The error metadata leader_id and leader_addr name the leader. Both are empty if there is no
+	// leader.
+	ReasonNotLeader = "NOT_LEADER"
+	// with the metadata sealed_by=command, key holders must unseal the cluster
+	ReasonSealed             = "SEALED"
+	ReasonNotInitialized     = "NOT_INITIALIZED"
+	ReasonAlreadyInitialized = "ALREADY_INITIALIZED"
+	// the change may have been applied; retry with the same request ID
+	ReasonUnknownOutcome       = "UNKNOWN_OUTCOME"
 	ReasonSuperseded           = "SUPERSEDED"
 	ReasonUnauthenticated      = "UNAUTHENTICATED"
 	ReasonPermissionDenied     = "PERMISSION_DENIED"
-	ReasonPasskeyNeeded        = "PASSKEY_NEEDED" // web sessions only; metadata passkey
+	ReasonPasskeyNeeded        = "PASSKEY_NEEDED" // a web session must sign the call; see InfoPasskey
 	ReasonNotFound             = "NOT_FOUND"
 	ReasonExists               = "EXISTS"
-	ReasonConflict             = "CONFLICT" // metadata current_version
+	ReasonConflict             = "CONFLICT" // the error metadata may include current_version
 	ReasonRequestReused        = "REQUEST_REUSED"
 	ReasonRequestExpired       = "REQUEST_EXPIRED"
-	ReasonInvalid              = "INVALID" // metadata field, where one field is at fault
+	ReasonInvalid              = "INVALID" // if one request field is at fault, the metadata "field" names it
 	ReasonTooLarge             = "TOO_LARGE"
-	ReasonRateLimited          = "RATE_LIMITED" // metadata retry_after_ms
+	ReasonRateLimited          = "RATE_LIMITED" // the metadata retry_after_ms says when to retry
 	ReasonOverloaded           = "OVERLOADED"
-	ReasonLimit                = "LIMIT" // a count in the state is at its bound
+	ReasonLimit                = "LIMIT" // the maximum number of stored objects has been reached
 	ReasonLastSecurityEngineer = "LAST_SECURITY_ENGINEER"
 	ReasonKeyExhausted         = "KEY_EXHAUSTED"
-	ReasonLevel                = "LEVEL" // a node's build does not know this yet
-	ReasonDeleted              = "DELETED"
-	ReasonDestroyed            = "DESTROYED"
-	ReasonExpired              = "EXPIRED"
-	ReasonUsed                 = "USED"
-	ReasonWrongShare           = "WRONG_SHARE" // metadata index
-	ReasonClockSkew            = "CLOCK_SKEW"
-	// an earlier attempt succeeded, but its one-time response cannot be sent again
-	ReasonResponseLost       = "RESPONSE_LOST"
-	ReasonBehind             = "BEHIND" // this node has not come as far as it would have to: use another one
-	ReasonCanceled           = "CANCELED"
-	ReasonShutdown           = "SHUTDOWN"
-	ReasonBackup             = "BACKUP"              // none was made
-	ReasonTarget             = "TARGET"              // a server outside the cluster did not do what was asked
-	ReasonLeadershipTransfer = "LEADERSHIP_TRANSFER" // leadership did not go where it was asked to go
-	ReasonDiskFull           = "DISK_FULL"           // the leader's, and no other voter has room
-	ReasonInternal           = "INTERNAL"
+	// the call needs a feature that some node's version does not support yet
+	ReasonLevel      = "LEVEL"
+	ReasonDeleted    = "DELETED"
+	ReasonDestroyed  = "DESTROYED"
+	ReasonExpired    = "EXPIRED"
+	ReasonUsed       = "USED"
+	ReasonWrongShare = "WRONG_SHARE" // the metadata "index" identifies the wrong key share
+	ReasonClockSkew  = "CLOCK_SKEW"
+	// An earlier attempt succeeded, but its response can be sent only once and was lost.
+	ReasonResponseLost = "RESPONSE_LOST"
+	// This node lags behind the other nodes or knows no leader. The client should use another node.
+	ReasonBehind   = "BEHIND"
+	ReasonCanceled = "CANCELED"
+	ReasonShutdown = "SHUTDOWN"
+	ReasonBackup   = "BACKUP" // the backup was not created
+	// an operation on an external server, such as a database, failed
+	ReasonTarget             = "TARGET"
+	ReasonLeadershipTransfer = "LEADERSHIP_TRANSFER" // leadership was not transferred to the requested node
+	// the leader's disk is nearly full, and no other voter has free space
+	ReasonDiskFull = "DISK_FULL"
+	ReasonInternal = "INTERNAL"
 )
 
 // Metadata keys of google.rpc.ErrorInfo.
 const (
 	InfoLeaderID       = "leader_id"
 	InfoLeaderAddr     = "leader_addr"
-	InfoDroppedFields  = "dropped_fields" // names that a put would drop, as text for people
+	InfoDroppedFields  = "dropped_fields" // human-readable list of the fields that a Put would drop
 	InfoCurrentVersion = "current_version"
 	InfoField          = "field"
 	InfoRetryAfter     = "retry_after_ms"
 	InfoIndex          = "index"
-	InfoSealedBy       = "sealed_by" // SealedByCommand, or absent: nodes may be unsealing each other
-	InfoPasskey        = "passkey"   // PASSKEY_NEEDED: the options of a WebAuthn ceremony, as JSON
-	InfoMissing        = "missing"   // PERMISSION_DENIED: what would have to be granted
+	// InfoSealedBy has the value SealedByCommand if the cluster was sealed deliberately. If the key
+	// is absent, the nodes may still unseal automatically.
+	InfoSealedBy = "sealed_by"
+	// InfoPasskey is set on PASSKEY_NEEDED errors. It holds the options for the browser's WebAuthn
+	// call, as JSON.
+	InfoPasskey = "passkey"
+	InfoMissing = "missing" // names the missing permission in a PERMISSION_DENIED error
 )
 
 // SealedByCommand is the value of InfoSealedBy after `hizo cluster seal`.

@@ -26,7 +26,7 @@ const (
 
 type SessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Active        bool                   `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"` // the user was just active: extend the session, at most once a minute
+	Active        bool                   `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"` // true if the user was just active; extends the session, at most once a minute
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -71,10 +71,10 @@ func (x *SessionRequest) GetActive() bool {
 type CreateLinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	CodeHash      []byte                 `protobuf:"bytes,2,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // the caller generates the code and gives it to the user
-	Passkey       bool                   `protobuf:"varint,3,opt,name=passkey,proto3" json:"passkey,omitempty"`                  // adds one passkey
-	Account       bool                   `protobuf:"varint,4,opt,name=account,proto3" json:"account,omitempty"`                  // binds one account of the identity provider
-	Login         bool                   `protobuf:"varint,5,opt,name=login,proto3" json:"login,omitempty"`                      // logs in once; only on a development cluster
+	CodeHash      []byte                 `protobuf:"bytes,2,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // hash of the link's code; the caller generates the code and gives it to the user
+	Passkey       bool                   `protobuf:"varint,3,opt,name=passkey,proto3" json:"passkey,omitempty"`                  // the link lets the user add one passkey
+	Account       bool                   `protobuf:"varint,4,opt,name=account,proto3" json:"account,omitempty"`                  // the link lets the user bind one single sign-on account
+	Login         bool                   `protobuf:"varint,5,opt,name=login,proto3" json:"login,omitempty"`                      // the link lets the user log in once; development clusters only
 	Replace       bool                   `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`                  // the new passkey replaces the user's existing ones
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -282,7 +282,7 @@ func (x *Link) GetReplace() bool {
 
 type EnrollPasskeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`   // code of a link issued for the caller
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`   // secret code of a one-time link that was created for the caller
 	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"` // display name; at most 64 bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -334,7 +334,7 @@ func (x *EnrollPasskeyRequest) GetLabel() string {
 
 type GetPasskeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty: the caller
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty means the caller
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -378,7 +378,7 @@ func (x *GetPasskeysRequest) GetUser() string {
 
 type RevokePasskeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty: the caller
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty means the caller
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -482,11 +482,11 @@ func (x *Passkeys) GetPasskeys() []*Passkey {
 
 type Passkey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // 32 hex digits of the SHA-256 of the public key, as in audit records
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // first 32 hex digits of the SHA-256 of the public key, as shown in audit records
 	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`
 	RpId          string                 `protobuf:"bytes,3,opt,name=rp_id,json=rpId,proto3" json:"rp_id,omitempty"` // WebAuthn relying party ID: the host name for which the passkey is valid
 	CreatedUnix   int64                  `protobuf:"varint,4,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	LinkBy        string                 `protobuf:"bytes,5,opt,name=link_by,json=linkBy,proto3" json:"link_by,omitempty"` // creator of the link through which the passkey was added
+	LinkBy        string                 `protobuf:"bytes,5,opt,name=link_by,json=linkBy,proto3" json:"link_by,omitempty"` // user who created the one-time link with which the passkey was added
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

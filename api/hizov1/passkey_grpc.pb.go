@@ -37,15 +37,18 @@ const (
 type PasskeyServiceClient interface {
 	// Session returns the caller's web session. The call is audited only if it extends the session.
 	Session(ctx context.Context, in *SessionRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
-	// CreateLink creates a one-time link for another user, valid for 24 hours.
+	// CreateLink creates a one-time link, valid for 24 hours, with which another user can add a
+	// passkey or a single sign-on account.
 	CreateLink(ctx context.Context, in *CreateLinkRequest, opts ...grpc.CallOption) (*Link, error)
-	// GetLink returns the remaining uses of a link. It requires no token and does not consume the
-	// link.
+	// GetLink returns what a one-time link can still be used for. It requires no token and does not
+	// consume the link.
 	GetLink(ctx context.Context, in *LinkRequest, opts ...grpc.CallOption) (*Link, error)
-	// LoginLink starts a web session with a login link. Development clusters only.
+	// LoginLink starts a web session with a one-time link. It works only on clusters in development
+	// mode.
 	LoginLink(ctx context.Context, in *LinkRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// EnrollPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
-	// it returns PASSKEY_NEEDED.
+	// EnrollPasskey adds a passkey to the user of a web session. Call it twice: the first call
+	// returns PASSKEY_NEEDED, and the second carries the new credential in the metadata key
+	// hizo-passkey-bin.
 	EnrollPasskey(ctx context.Context, in *EnrollPasskeyRequest, opts ...grpc.CallOption) (*Passkeys, error)
 	// GetPasskeys returns the passkeys of one user, at most 8.
 	GetPasskeys(ctx context.Context, in *GetPasskeysRequest, opts ...grpc.CallOption) (*Passkeys, error)
@@ -137,15 +140,18 @@ func (c *passkeyServiceClient) RevokePasskey(ctx context.Context, in *RevokePass
 type PasskeyServiceServer interface {
 	// Session returns the caller's web session. The call is audited only if it extends the session.
 	Session(context.Context, *SessionRequest) (*WhoAmIResponse, error)
-	// CreateLink creates a one-time link for another user, valid for 24 hours.
+	// CreateLink creates a one-time link, valid for 24 hours, with which another user can add a
+	// passkey or a single sign-on account.
 	CreateLink(context.Context, *CreateLinkRequest) (*Link, error)
-	// GetLink returns the remaining uses of a link. It requires no token and does not consume the
-	// link.
+	// GetLink returns what a one-time link can still be used for. It requires no token and does not
+	// consume the link.
 	GetLink(context.Context, *LinkRequest) (*Link, error)
-	// LoginLink starts a web session with a login link. Development clusters only.
+	// LoginLink starts a web session with a one-time link. It works only on clusters in development
+	// mode.
 	LoginLink(context.Context, *LinkRequest) (*LoginResponse, error)
-	// EnrollPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
-	// it returns PASSKEY_NEEDED.
+	// EnrollPasskey adds a passkey to the user of a web session. Call it twice: the first call
+	// returns PASSKEY_NEEDED, and the second carries the new credential in the metadata key
+	// hizo-passkey-bin.
 	EnrollPasskey(context.Context, *EnrollPasskeyRequest) (*Passkeys, error)
 	// GetPasskeys returns the passkeys of one user, at most 8.
 	GetPasskeys(context.Context, *GetPasskeysRequest) (*Passkeys, error)

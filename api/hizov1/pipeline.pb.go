@@ -25,13 +25,13 @@ type Pipeline struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name             string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities       []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // "workload/train"
+	Identities       []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // workloads that run the pipeline, such as "workload/train"
 	Variables        []*PipelineVariable    `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
-	Keys             []*PipelineKey         `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"` // oldest first; encrypt to the last one
+	Keys             []*PipelineKey         `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"` // oldest first; use the last key to encrypt new variables
 	CreatedUnix      int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	RevokedVariables uint32                 `protobuf:"varint,7,opt,name=revoked_variables,json=revokedVariables,proto3" json:"revoked_variables,omitempty"` // number of revoked ciphertexts; set by GetPipeline only
 	OfflineSeconds   uint32                 `protobuf:"varint,8,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
-	Users            []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`                                                                                     // "user/alice"
+	Users            []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`                                                                                     // such as "user/alice"
 	Audiences        map[string]uint32      `protobuf:"bytes,10,rep,name=audiences,proto3" json:"audiences,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // allowed ID token audiences, each with its token lifetime in seconds
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -138,10 +138,15 @@ func (x *Pipeline) GetAudiences() map[string]uint32 {
 }
 
 type PipelineVariable struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`           // "*" with the reference hizo://VAULT/PATH#*: all fields under their names
-	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"` // hizo://…; empty for an encrypted variable
-	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // stored ciphertext (hizo:v1:…); if this and reference are empty, the job supplies the ciphertext
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the variable. It is "*" if the reference has the form hizo://VAULT/PATH#*, which turns
+	// each field of the secret into a variable.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// where the value comes from, such as hizo://ml/db#password; empty for an encrypted variable
+	Reference string `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`
+	// The stored ciphertext (hizo:v1:…). If both this field and `reference` are empty, the job
+	// supplies the ciphertext when it runs.
+	Encrypted     string `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,9 +204,9 @@ func (x *PipelineVariable) GetEncrypted() string {
 
 type PipelineKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // hex
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // key ID in hex
 	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	UntilUnix     int64                  `protobuf:"varint,3,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // expiry; 0: the current key
+	UntilUnix     int64                  `protobuf:"varint,3,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // when the key expires; 0 for the current key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,7 +266,7 @@ type CreatePipelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities    []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // as in SetIdentities
+	Identities    []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // workloads that run the pipeline; see SetIdentities
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,9 +324,9 @@ func (x *CreatePipelineRequest) GetIdentities() []string {
 
 type ListPipelinesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // empty: all vaults
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // empty means all vaults
 	After         string                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`  // continue after this VAULT/NAME
-	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"` // 0: 1000, the maximum
+	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"` // maximum number of results; 0 means 1000, which is also the upper limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -706,12 +711,14 @@ func (x *SetUsersRequest) GetRemove() bool {
 }
 
 type SetVariablesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Set           []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
-	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                       // names, or hizo://VAULT/PATH#*
-	AllowReserved bool                   `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"` // allow reserved names such as PATH for the references in set, but not for fields expanded from #*
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Set   []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
+	Unset []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"` // variable names, or references of the form hizo://VAULT/PATH#*
+	// Allows reserved variable names such as PATH in `set`. Variables that come from a wildcard
+	// reference (#*) can never have reserved names.
+	AllowReserved bool `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -785,7 +792,7 @@ type SetOfflineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // at most 24 hours; 0: no caching
+	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // how long values may be cached, at most 24 hours; 0 disables caching
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -897,7 +904,7 @@ type RotatePipelineKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // grace period of the older keys; 0: they expire immediately
+	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long the older keys stay valid; 0 makes them expire immediately
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -957,7 +964,7 @@ type PipelineKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          []byte                 `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"` // the key file, in PEM
 	Key           *PipelineKey           `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // RotatePipelineKey only: the previous key and its expiry
+	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // ID of the previous key; set only by RotatePipelineKey, like old_until_unix
 	OldUntilUnix  int64                  `protobuf:"varint,4,opt,name=old_until_unix,json=oldUntilUnix,proto3" json:"old_until_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1025,7 +1032,7 @@ type RevokeEncryptedVariableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext (hizo:v1:…); set either this or digest
+	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext to revoke (hizo:v1:…); set either this field or `digest`
 	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`       // SHA-256 of the ciphertext
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1092,7 +1099,7 @@ func (x *RevokeEncryptedVariableRequest) GetDigest() []byte {
 type RevokeEncryptedVariableResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // the ciphertext's own expiry; 0: unknown
+	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // when the revoked ciphertext would have expired; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1142,10 +1149,11 @@ func (x *RevokeEncryptedVariableResponse) GetExpiresUnix() int64 {
 }
 
 type ReencryptRequest struct {
-	state         protoimpl.MessageState   `protogen:"open.v1"`
-	Vault         string                   `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if vault and name are empty, the pipeline is found by the ciphertexts' key
-	Name          string                   `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Items         []*ReencryptRequest_Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"` // returned in this order; all succeed or none
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if vault and name are empty, the key ID in the ciphertexts determines the pipeline
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// variables to re-encrypt, returned in the same order; if one fails, the whole call fails
+	Items         []*ReencryptRequest_Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -38,15 +38,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PipelineService manages pipelines: the workloads that run them, the variables that a run
-// receives, and the keys of encrypted variables. A run fetches its values with
-// SecretService.Inject.
+// PipelineService manages pipelines. A pipeline is a job definition: it lists the workloads that
+// run the job, the variables that each run receives, and the keys for encrypted variables. A run
+// fetches its values with SecretService.Inject.
 type PipelineServiceClient interface {
 	CreatePipeline(ctx context.Context, in *CreatePipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	ListPipelines(ctx context.Context, in *ListPipelinesRequest, opts ...grpc.CallOption) (*ListPipelinesResponse, error)
 	GetPipeline(ctx context.Context, in *GetPipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// Check reports what the next run would receive, without values, and why recent runs were denied.
-	// It requires the same permission as GetPipeline.
+	// Check reports which variables the pipeline's next run would receive, and why recent runs were
+	// denied. It returns no secret values. It requires the same permission as GetPipeline.
 	Check(ctx context.Context, in *CheckPipelineRequest, opts ...grpc.CallOption) (*CheckPipelineResponse, error)
 	DeletePipeline(ctx context.Context, in *DeletePipelineRequest, opts ...grpc.CallOption) (*DeletePipelineResponse, error)
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
@@ -55,8 +55,9 @@ type PipelineServiceClient interface {
 	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
 	// hizo-pipeline on each call.
 	SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetVariables sets and removes variables. Adding a variable, or setting or removing a reference,
-	// requires the SecurityEngineer role. A PipelineOwner may change and remove encrypted variables.
+	// SetVariables sets and removes a pipeline's variables. Adding a variable, or setting or removing
+	// a reference to a secret, requires the SecurityEngineer role. A PipelineOwner may change and
+	// remove encrypted variables.
 	SetVariables(ctx context.Context, in *SetVariablesRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
 	// SecurityEngineer role.
@@ -215,15 +216,15 @@ func (c *pipelineServiceClient) Reencrypt(ctx context.Context, in *ReencryptRequ
 // All implementations must embed UnimplementedPipelineServiceServer
 // for forward compatibility.
 //
-// PipelineService manages pipelines: the workloads that run them, the variables that a run
-// receives, and the keys of encrypted variables. A run fetches its values with
-// SecretService.Inject.
+// PipelineService manages pipelines. A pipeline is a job definition: it lists the workloads that
+// run the job, the variables that each run receives, and the keys for encrypted variables. A run
+// fetches its values with SecretService.Inject.
 type PipelineServiceServer interface {
 	CreatePipeline(context.Context, *CreatePipelineRequest) (*Pipeline, error)
 	ListPipelines(context.Context, *ListPipelinesRequest) (*ListPipelinesResponse, error)
 	GetPipeline(context.Context, *GetPipelineRequest) (*Pipeline, error)
-	// Check reports what the next run would receive, without values, and why recent runs were denied.
-	// It requires the same permission as GetPipeline.
+	// Check reports which variables the pipeline's next run would receive, and why recent runs were
+	// denied. It returns no secret values. It requires the same permission as GetPipeline.
 	Check(context.Context, *CheckPipelineRequest) (*CheckPipelineResponse, error)
 	DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error)
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
@@ -232,8 +233,9 @@ type PipelineServiceServer interface {
 	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
 	// hizo-pipeline on each call.
 	SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error)
-	// SetVariables sets and removes variables. Adding a variable, or setting or removing a reference,
-	// requires the SecurityEngineer role. A PipelineOwner may change and remove encrypted variables.
+	// SetVariables sets and removes a pipeline's variables. Adding a variable, or setting or removing
+	// a reference to a secret, requires the SecurityEngineer role. A PipelineOwner may change and
+	// remove encrypted variables.
 	SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
 	// SecurityEngineer role.

@@ -46,7 +46,7 @@ var repeatable = map[string]bool{
 	IssuerService_GetBinding_FullMethodName:          true,
 	IssuerService_TestBinding_FullMethodName:         true,
 	KeyService_ListKeyRotations_FullMethodName:       true,
-	KeyService_OperatorShares_FullMethodName:         true,
+	KeyService_KeyHolderShares_FullMethodName:        true,
 	LeaseService_ListRoles_FullMethodName:            true,
 	LeaseService_GetRole_FullMethodName:              true,
 	LeaseService_Get_FullMethodName:                  true,

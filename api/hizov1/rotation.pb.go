@@ -81,14 +81,14 @@ type SetRotationRequest struct {
 	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path             string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Target           string                 `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	Options          map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // target configuration; must not contain secrets
-	EverySeconds     int64                  `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // either this or cron
+	Options          map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
+	EverySeconds     int64                  `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // set either every_seconds or cron
 	Cron             string                 `protobuf:"bytes,6,opt,name=cron,proto3" json:"cron,omitempty"`
 	Zone             string                 `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
 	Window           string                 `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
 	GraceSeconds     int64                  `protobuf:"varint,9,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
 	WaitForConsumers bool                   `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
-	DeadlineSeconds  int64                  `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"` // with wait_for_consumers; 0: 24 h
+	DeadlineSeconds  int64                  `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"` // maximum wait if wait_for_consumers is set; 0 means 24 hours
 	RevokeIssued     bool                   `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -212,7 +212,7 @@ type GetRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"` // long poll: wait briefly until the revision differs from this one
+	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"` // long poll: the call waits briefly until Rotation.revision differs from this value
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -269,11 +269,12 @@ func (x *GetRotationRequest) GetAfter() uint64 {
 }
 
 type FollowRotationResponse struct {
-	state         protoimpl.MessageState             `protogen:"open.v1"`
-	Rotation      *Rotation                          `protobuf:"bytes,1,opt,name=rotation,proto3" json:"rotation,omitempty"`
-	History       *RotationHistoryResponse           `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
-	Consumers     []*FollowRotationResponse_Consumer `protobuf:"bytes,3,rep,name=consumers,proto3" json:"consumers,omitempty"`                               // the secret's first 1000 consumers; empty if the caller cannot list consumers
-	MoreConsumers bool                               `protobuf:"varint,4,opt,name=more_consumers,json=moreConsumers,proto3" json:"more_consumers,omitempty"` // the list is truncated; use ListConsumers
+	state    protoimpl.MessageState   `protogen:"open.v1"`
+	Rotation *Rotation                `protobuf:"bytes,1,opt,name=rotation,proto3" json:"rotation,omitempty"`
+	History  *RotationHistoryResponse `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
+	// up to 1000 processes that use the secret; empty if the caller may not list them
+	Consumers     []*FollowRotationResponse_Consumer `protobuf:"bytes,3,rep,name=consumers,proto3" json:"consumers,omitempty"`
+	MoreConsumers bool                               `protobuf:"varint,4,opt,name=more_consumers,json=moreConsumers,proto3" json:"more_consumers,omitempty"` // true if `consumers` is truncated; ListConsumers returns all of them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -337,9 +338,10 @@ func (x *FollowRotationResponse) GetMoreConsumers() bool {
 }
 
 type ListRotationsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`       // empty: all vaults
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // empty means all vaults
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,7 +446,7 @@ type DeleteRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // delete even during an attempt; the attempt's value is kept as an old version
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // delete even if a rotation is in progress; its new value is kept as an old version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -581,9 +583,11 @@ func (x *RunRotationResponse) GetAttempt() uint32 {
 }
 
 type DryRunRotationResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Findings      []*RotationFinding     `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`                     // at most 200
-	GapMillis     int64                  `protobuf:"varint,2,opt,name=gap_millis,json=gapMillis,proto3" json:"gap_millis,omitempty"` // how long logins would fail; 0: the account holds two values, or nothing could be measured
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Findings []*RotationFinding     `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"` // at most 200
+	// How long logins to the target server would fail during a rotation. It is 0 if the server
+	// accepts the old and the new value at once, or if the duration is unknown.
+	GapMillis     int64 `protobuf:"varint,2,opt,name=gap_millis,json=gapMillis,proto3" json:"gap_millis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -703,25 +707,34 @@ type Rotation struct {
 	Paused           bool                   `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
 	NextRunUnix      int64                  `protobuf:"varint,16,opt,name=next_run_unix,json=nextRunUnix,proto3" json:"next_run_unix,omitempty"`
 	Revision         uint64                 `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The recipients are not set by List.
-	Recipients          []*Recipient       `protobuf:"bytes,31,rep,name=recipients,proto3" json:"recipients,omitempty"`                                                 // recipients of the old value, then of the current one; at most 102 of each
-	RecipientsSinceUnix int64              `protobuf:"varint,32,opt,name=recipients_since_unix,json=recipientsSinceUnix,proto3" json:"recipients_since_unix,omitempty"` // releases before this time may be missing; 0: the list is complete
-	Attempts            uint32             `protobuf:"varint,18,opt,name=attempts,proto3" json:"attempts,omitempty"`                                                    // number of attempts started
-	Stage               string             `protobuf:"bytes,19,opt,name=stage,proto3" json:"stage,omitempty"`                                                           // "idle", "requested", "staged", "applied", "verified", "promoted", "retiring", "giving up"
-	Version             uint32             `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                                                      // the new version of the attempt in progress
-	OldVersion          uint32             `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"`                              // the current version when the attempt began
-	StartedUnix         int64              `protobuf:"varint,22,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
-	PromotedUnix        int64              `protobuf:"varint,23,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
-	RetiresUnix         int64              `protobuf:"varint,24,opt,name=retires_unix,json=retiresUnix,proto3" json:"retires_unix,omitempty"` // latest expiry of the old value; it is retired earlier once all consumers have switched
-	Failures            uint32             `protobuf:"varint,25,opt,name=failures,proto3" json:"failures,omitempty"`                          // number of failures of the current step
-	RetryUnix           int64              `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
-	Failure             string             `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // the most recent error
-	FailedUnix          int64              `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
-	ServerMayHave       []uint32           `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"` // versions that the server may hold, while an attempt is stuck or after one was dropped
-	Lagging             []*LaggingConsumer `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                            // live consumers that use an older version than the attempt's; the first 1000
-	LaggingOmitted      uint32             `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`       // number of lagging consumers omitted; use ListConsumers
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The List method does not set the next two fields.
+	// who received the old value, then who received the current value; at most 102 of each
+	Recipients []*Recipient `protobuf:"bytes,31,rep,name=recipients,proto3" json:"recipients,omitempty"`
+	// The `recipients` list may lack principals that received a value before this time. 0 means that
+	// the list is complete.
+	RecipientsSinceUnix int64  `protobuf:"varint,32,opt,name=recipients_since_unix,json=recipientsSinceUnix,proto3" json:"recipients_since_unix,omitempty"`
+	Attempts            uint32 `protobuf:"varint,18,opt,name=attempts,proto3" json:"attempts,omitempty"` // number of rotation attempts started so far
+	// "idle", "requested", "staged", "applied", "verified", "promoted", "retiring", "abandoning"
+	Stage        string `protobuf:"bytes,19,opt,name=stage,proto3" json:"stage,omitempty"`
+	Version      uint32 `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                         // secret version that the rotation in progress creates
+	OldVersion   uint32 `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"` // secret version that was current when the rotation began
+	StartedUnix  int64  `protobuf:"varint,22,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
+	PromotedUnix int64  `protobuf:"varint,23,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
+	// when the old value is revoked at the latest; earlier if all consumers have switched
+	RetiresUnix int64  `protobuf:"varint,24,opt,name=retires_unix,json=retiresUnix,proto3" json:"retires_unix,omitempty"`
+	Failures    uint32 `protobuf:"varint,25,opt,name=failures,proto3" json:"failures,omitempty"` // number of failures of the current step
+	RetryUnix   int64  `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
+	Failure     string `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // the most recent error
+	FailedUnix  int64  `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
+	// The secret versions that the target server might currently accept. It is set while a rotation
+	// is stuck, and after a rotation was given up without knowing which value the server has.
+	ServerMayHave []uint32 `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"`
+	// up to 1000 running processes that have not switched to the new version
+	Lagging []*LaggingConsumer `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`
+	// number of processes omitted from `lagging`; ListConsumers returns all of them
+	LaggingOmitted uint32 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Rotation) Reset() {
@@ -985,16 +998,17 @@ func (x *Rotation) GetLaggingOmitted() uint32 {
 	return 0
 }
 
-// Recipient is a principal that received a value and is not a live consumer.
+// Recipient is a principal that received a secret value, but has no running process that reports
+// which version it uses (no consumer).
 type Recipient struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // empty: the aggregate of all principals that did not fit into the list
-	Old           bool                   `protobuf:"varint,2,opt,name=old,proto3" json:"old,omitempty"`            // received the value that the current attempt replaces, or that the last finished one replaced
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // if empty, this entry sums up all principals that did not fit into the list
+	Old           bool                   `protobuf:"varint,2,opt,name=old,proto3" json:"old,omitempty"`            // true if the value is the one that the current or most recent rotation replaces
 	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`    // the newest version received
-	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`        // number of releases
+	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`        // how often the principal received the value
 	FirstUnix     int64                  `protobuf:"varint,5,opt,name=first_unix,json=firstUnix,proto3" json:"first_unix,omitempty"`
 	LastUnix      int64                  `protobuf:"varint,6,opt,name=last_unix,json=lastUnix,proto3" json:"last_unix,omitempty"`
-	UntilUnix     int64                  `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // the latest declared end of use; 0: unknown
+	UntilUnix     int64                  `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // until when the principal said it would use the value; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1193,12 +1207,12 @@ func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
 type Attempt struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Version       uint32                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // 0: there was no new value
+	Version       uint32                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // secret version that the attempt created; 0 if it created none
 	OldVersion    uint32                 `protobuf:"varint,3,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"`
 	StartedUnix   int64                  `protobuf:"varint,4,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
 	PromotedUnix  int64                  `protobuf:"varint,5,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
 	EndedUnix     int64                  `protobuf:"varint,6,opt,name=ended_unix,json=endedUnix,proto3" json:"ended_unix,omitempty"`
-	Outcome       string                 `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"` // "finished", "given up", "dropped"
+	Outcome       string                 `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"` // "finished", "abandoned", "dropped"
 	Detail        string                 `protobuf:"bytes,8,opt,name=detail,proto3" json:"detail,omitempty"`
 	Failures      uint32                 `protobuf:"varint,9,opt,name=failures,proto3" json:"failures,omitempty"`
 	Requested     bool                   `protobuf:"varint,10,opt,name=requested,proto3" json:"requested,omitempty"`
@@ -1310,9 +1324,9 @@ type FollowRotationResponse_Consumer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // version in use
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // version of the secret that the process uses
 	SeenUnix      int64                  `protobuf:"varint,4,opt,name=seen_unix,json=seenUnix,proto3" json:"seen_unix,omitempty"`
-	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // missed its heartbeat, so the rotation does not wait for it
+	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // true if the process missed its heartbeat; the rotation then does not wait for it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

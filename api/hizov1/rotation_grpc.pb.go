@@ -39,28 +39,30 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type RotationServiceClient interface {
-	// Set creates or updates the rotation of a secret. An attempt in progress continues with the new
-	// settings.
+	// Set creates or updates the rotation settings of a secret. A rotation that is in progress
+	// continues with the new settings.
 	Set(ctx context.Context, in *SetRotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	List(ctx context.Context, in *ListRotationsRequest, opts ...grpc.CallOption) (*ListRotationsResponse, error)
-	// Get returns the state of a rotation, and the consumers that still use an older version.
+	// Get returns the state of a secret's rotation, and the registered processes (consumers) that
+	// still use an older version.
 	Get(ctx context.Context, in *GetRotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	// Follow streams the state of a rotation: immediately, after each change, and at least every
 	// three seconds. Short-lived states may be skipped, and consumer changes can lag by a second. The
 	// stream is audited once, when it opens.
 	Follow(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRotationResponse], error)
-	// Run starts an attempt immediately, regardless of the schedule.
+	// Run starts rotating the secret immediately, regardless of the schedule.
 	Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
-	// Reset is like Run, but does not first verify that the current value works. It fails while an
-	// attempt is in progress.
+	// Reset is like Run, but does not first verify that the secret's current value works on the
+	// target server. It fails while a rotation is in progress.
 	Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
-	// DryRun checks the prerequisites of a rotation without changing the server. It takes at most 25
-	// seconds.
+	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
+	// most 25 seconds.
 	DryRun(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error)
-	// Pause stops new attempts. Resume starts the schedule again.
+	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	Resume(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
-	// History lists recent finished attempts, newest first. The audit log has all attempts.
+	// History lists the secret's recently finished rotation attempts, newest first. The audit log has
+	// all attempts.
 	History(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RotationHistoryResponse, error)
 	Delete(ctx context.Context, in *DeleteRotationRequest, opts ...grpc.CallOption) (*DeleteRotationResponse, error)
 }
@@ -196,28 +198,30 @@ func (c *rotationServiceClient) Delete(ctx context.Context, in *DeleteRotationRe
 // All implementations must embed UnimplementedRotationServiceServer
 // for forward compatibility.
 type RotationServiceServer interface {
-	// Set creates or updates the rotation of a secret. An attempt in progress continues with the new
-	// settings.
+	// Set creates or updates the rotation settings of a secret. A rotation that is in progress
+	// continues with the new settings.
 	Set(context.Context, *SetRotationRequest) (*Rotation, error)
 	List(context.Context, *ListRotationsRequest) (*ListRotationsResponse, error)
-	// Get returns the state of a rotation, and the consumers that still use an older version.
+	// Get returns the state of a secret's rotation, and the registered processes (consumers) that
+	// still use an older version.
 	Get(context.Context, *GetRotationRequest) (*Rotation, error)
 	// Follow streams the state of a rotation: immediately, after each change, and at least every
 	// three seconds. Short-lived states may be skipped, and consumer changes can lag by a second. The
 	// stream is audited once, when it opens.
 	Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error
-	// Run starts an attempt immediately, regardless of the schedule.
+	// Run starts rotating the secret immediately, regardless of the schedule.
 	Run(context.Context, *RotationRequest) (*RunRotationResponse, error)
-	// Reset is like Run, but does not first verify that the current value works. It fails while an
-	// attempt is in progress.
+	// Reset is like Run, but does not first verify that the secret's current value works on the
+	// target server. It fails while a rotation is in progress.
 	Reset(context.Context, *RotationRequest) (*RunRotationResponse, error)
-	// DryRun checks the prerequisites of a rotation without changing the server. It takes at most 25
-	// seconds.
+	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
+	// most 25 seconds.
 	DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error)
-	// Pause stops new attempts. Resume starts the schedule again.
+	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(context.Context, *RotationRequest) (*Rotation, error)
 	Resume(context.Context, *RotationRequest) (*Rotation, error)
-	// History lists recent finished attempts, newest first. The audit log has all attempts.
+	// History lists the secret's recently finished rotation attempts, newest first. The audit log has
+	// all attempts.
 	History(context.Context, *RotationRequest) (*RotationHistoryResponse, error)
 	Delete(context.Context, *DeleteRotationRequest) (*DeleteRotationResponse, error)
 	mustEmbedUnimplementedRotationServiceServer()

@@ -28,11 +28,11 @@ type Sink struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Kind           string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	Options        map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 32, 16 KiB in total; stored and returned unencrypted
-	Private        bool                   `protobuf:"varint,4,opt,name=private,proto3" json:"private,omitempty"`                                                                          // the receiver also gets addresses, reasons and claims
-	Archive        bool                   `protobuf:"varint,5,opt,name=archive,proto3" json:"archive,omitempty"`                                                                          // the nodes may prune records that were read back from this sink
+	Options        map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 32 options, 16 KiB in total; stored and returned unencrypted
+	Private        bool                   `protobuf:"varint,4,opt,name=private,proto3" json:"private,omitempty"`                                                                          // also send the encrypted part of each record: client address, reason and claims
+	Archive        bool                   `protobuf:"varint,5,opt,name=archive,proto3" json:"archive,omitempty"`                                                                          // nodes may prune audit records after reading them back from this sink
 	LockForSeconds int64                  `protobuf:"varint,6,opt,name=lock_for_seconds,json=lockForSeconds,proto3" json:"lock_for_seconds,omitempty"`
-	From           uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                        // number of the first record that a new sink gets
+	From           uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                        // sequence number of the first audit record that is sent to a new sink
 	HasCredential  bool                   `protobuf:"varint,8,opt,name=has_credential,json=hasCredential,proto3" json:"has_credential,omitempty"` // output only
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -129,7 +129,7 @@ type PutSinkRequest struct {
 	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
 	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`                                // at most 16 KiB; stored as ciphertext, and never shown
 	Now            bool                   `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`                                             // development clusters only: skip the confirmation and the delay
-	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // alternative to credential for JSON clients, which would have to base64-encode bytes
+	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // the credential as a string, so that JSON clients need not base64-encode it
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -195,7 +195,7 @@ func (x *PutSinkRequest) GetCredentialText() string {
 type DeleteSinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"` // development clusters only
+	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"` // development clusters only: skip the confirmation and the delay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -246,8 +246,8 @@ func (x *DeleteSinkRequest) GetNow() bool {
 
 type SetRetentionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	KeepSeconds   int64                  `protobuf:"varint,1,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // 0: forever
-	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`                                    // development clusters only
+	KeepSeconds   int64                  `protobuf:"varint,1,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long audit records are kept; 0 means forever
+	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`                                    // development clusters only: skip the confirmation and the delay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -299,12 +299,12 @@ func (x *SetRetentionRequest) GetNow() bool {
 type SinkChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Sink          *Sink                  `protobuf:"bytes,2,opt,name=sink,proto3" json:"sink,omitempty"` // absent: the change is about the retention
+	Sink          *Sink                  `protobuf:"bytes,2,opt,name=sink,proto3" json:"sink,omitempty"` // unset if the change is to the audit retention period
 	Delete        bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"`
-	KeepSeconds   int64                  `protobuf:"varint,4,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // the new retention; 0: forever
+	KeepSeconds   int64                  `protobuf:"varint,4,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // the new retention period; 0 means forever
 	ProposedBy    string                 `protobuf:"bytes,5,opt,name=proposed_by,json=proposedBy,proto3" json:"proposed_by,omitempty"`
 	ConfirmedBy   string                 `protobuf:"bytes,6,opt,name=confirmed_by,json=confirmedBy,proto3" json:"confirmed_by,omitempty"`
-	DueUnixMs     int64                  `protobuf:"varint,7,opt,name=due_unix_ms,json=dueUnixMs,proto3" json:"due_unix_ms,omitempty"` // when it takes effect; 0: it is not confirmed
+	DueUnixMs     int64                  `protobuf:"varint,7,opt,name=due_unix_ms,json=dueUnixMs,proto3" json:"due_unix_ms,omitempty"` // when the change takes effect; 0 until the change is confirmed
 	InEffect      bool                   `protobuf:"varint,8,opt,name=in_effect,json=inEffect,proto3" json:"in_effect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -480,7 +480,7 @@ type TestSinkRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
 	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
-	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // alternative to credential for JSON clients, which would have to base64-encode bytes
+	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // the credential as a string, so that JSON clients need not base64-encode it
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -584,7 +584,7 @@ type ResendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
-	To            *uint64                `protobuf:"varint,3,opt,name=to,proto3,oneof" json:"to,omitempty"` // the last record to send; absent: the newest
+	To            *uint64                `protobuf:"varint,3,opt,name=to,proto3,oneof" json:"to,omitempty"` // the last record to send; defaults to the newest record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -716,9 +716,9 @@ type GetSinksResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sinks         []*SinkStatus          `protobuf:"bytes,1,rep,name=sinks,proto3" json:"sinks,omitempty"`
 	Changes       []*SinkChange          `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
-	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // the retention; 0: forever
-	FirstRecord   uint64                 `protobuf:"varint,4,opt,name=first_record,json=firstRecord,proto3" json:"first_record,omitempty"` // the oldest record that the nodes retain
-	Records       uint64                 `protobuf:"varint,5,opt,name=records,proto3" json:"records,omitempty"`                            // the size of the log
+	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long audit records are kept; 0 means forever
+	FirstRecord   uint64                 `protobuf:"varint,4,opt,name=first_record,json=firstRecord,proto3" json:"first_record,omitempty"` // sequence number of the oldest audit record that has not been pruned
+	Records       uint64                 `protobuf:"varint,5,opt,name=records,proto3" json:"records,omitempty"`                            // number of records in the audit log
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -792,10 +792,10 @@ type SinkStatus struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Sink               *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
 	Next               uint64                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`                               // the receiver has acknowledged all records below this number
-	Waiting            uint64                 `protobuf:"varint,3,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // unacknowledged records that are older than this call
+	Waiting            uint64                 `protobuf:"varint,3,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // number of records from before this call that the receiver has not acknowledged
 	LagSeconds         int64                  `protobuf:"varint,4,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"` // age of the oldest unacknowledged record
-	Resending          uint64                 `protobuf:"varint,5,opt,name=resending,proto3" json:"resending,omitempty"`                     // records that are still to be sent again
-	Skipped            uint64                 `protobuf:"varint,6,opt,name=skipped,proto3" json:"skipped,omitempty"`                         // records that the receiver rejected, or that were pruned before delivery
+	Resending          uint64                 `protobuf:"varint,5,opt,name=resending,proto3" json:"resending,omitempty"`                     // number of records that Resend has requested and that are not sent yet
+	Skipped            uint64                 `protobuf:"varint,6,opt,name=skipped,proto3" json:"skipped,omitempty"`                         // number of records that the receiver rejected, or that were pruned before delivery
 	Error              string                 `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`                              // error of the last delivery attempt
 	FailingSinceUnixMs int64                  `protobuf:"varint,8,opt,name=failing_since_unix_ms,json=failingSinceUnixMs,proto3" json:"failing_since_unix_ms,omitempty"`
 	unknownFields      protoimpl.UnknownFields

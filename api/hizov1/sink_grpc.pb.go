@@ -36,19 +36,21 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SinkServiceClient interface {
-	// PutSink proposes a new sink, or new settings for one.
+	// PutSink proposes a new sink, or new settings for an existing sink.
 	PutSink(ctx context.Context, in *PutSinkRequest, opts ...grpc.CallOption) (*SinkChange, error)
 	// DeleteSink proposes to delete a sink.
 	DeleteSink(ctx context.Context, in *DeleteSinkRequest, opts ...grpc.CallOption) (*SinkChange, error)
-	// SetRetention proposes a shorter retention, or sets a longer one at once.
+	// SetRetention changes how long audit records are kept. A longer period takes effect at once. A
+	// shorter period is only proposed, and must be confirmed.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SinkChange, error)
 	// ConfirmChange confirms a change and starts its 24-hour delay.
 	ConfirmChange(ctx context.Context, in *SinkChangeRequest, opts ...grpc.CallOption) (*SinkChange, error)
 	// CancelChange discards a pending change.
 	CancelChange(ctx context.Context, in *SinkChangeRequest, opts ...grpc.CallOption) (*CancelSinkChangeResponse, error)
-	// TestSink sends the audit record of this call to a receiver, without storing a sink.
+	// TestSink sends the audit record of this call to the given sink as a test. It does not store the
+	// sink's settings.
 	TestSink(ctx context.Context, in *TestSinkRequest, opts ...grpc.CallOption) (*TestSinkResponse, error)
-	// Resend sends a range of records again.
+	// Resend sends a range of audit records to a sink again.
 	Resend(ctx context.Context, in *ResendRequest, opts ...grpc.CallOption) (*ResendResponse, error)
 	// GetSinks returns all sinks, the retention and the pending changes.
 	GetSinks(ctx context.Context, in *GetSinksRequest, opts ...grpc.CallOption) (*GetSinksResponse, error)
@@ -146,19 +148,21 @@ func (c *sinkServiceClient) GetSinks(ctx context.Context, in *GetSinksRequest, o
 // All implementations must embed UnimplementedSinkServiceServer
 // for forward compatibility.
 type SinkServiceServer interface {
-	// PutSink proposes a new sink, or new settings for one.
+	// PutSink proposes a new sink, or new settings for an existing sink.
 	PutSink(context.Context, *PutSinkRequest) (*SinkChange, error)
 	// DeleteSink proposes to delete a sink.
 	DeleteSink(context.Context, *DeleteSinkRequest) (*SinkChange, error)
-	// SetRetention proposes a shorter retention, or sets a longer one at once.
+	// SetRetention changes how long audit records are kept. A longer period takes effect at once. A
+	// shorter period is only proposed, and must be confirmed.
 	SetRetention(context.Context, *SetRetentionRequest) (*SinkChange, error)
 	// ConfirmChange confirms a change and starts its 24-hour delay.
 	ConfirmChange(context.Context, *SinkChangeRequest) (*SinkChange, error)
 	// CancelChange discards a pending change.
 	CancelChange(context.Context, *SinkChangeRequest) (*CancelSinkChangeResponse, error)
-	// TestSink sends the audit record of this call to a receiver, without storing a sink.
+	// TestSink sends the audit record of this call to the given sink as a test. It does not store the
+	// sink's settings.
 	TestSink(context.Context, *TestSinkRequest) (*TestSinkResponse, error)
-	// Resend sends a range of records again.
+	// Resend sends a range of audit records to a sink again.
 	Resend(context.Context, *ResendRequest) (*ResendResponse, error)
 	// GetSinks returns all sinks, the retention and the pending changes.
 	GetSinks(context.Context, *GetSinksRequest) (*GetSinksResponse, error)

@@ -26,11 +26,11 @@ const (
 
 type SSOProvider struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	Url                    string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // must equal the iss claim
+	Url                    string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // the provider's issuer URL; must equal the iss claim of its ID tokens
 	ClientId               string                 `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	Ca                     []byte                 `protobuf:"bytes,3,opt,name=ca,proto3" json:"ca,omitempty"`                                                                            // PEM; empty: the system's trust store
+	Ca                     []byte                 `protobuf:"bytes,3,opt,name=ca,proto3" json:"ca,omitempty"`                                                                            // CA certificates in PEM; if empty, the system's trust store is used
 	AllowLocal             bool                   `protobuf:"varint,4,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`                                         // the provider may have a loopback or link-local address
-	DeviceCode             bool                   `protobuf:"varint,5,opt,name=device_code,json=deviceCode,proto3" json:"device_code,omitempty"`                                         // allows BeginDevice
+	DeviceCode             bool                   `protobuf:"varint,5,opt,name=device_code,json=deviceCode,proto3" json:"device_code,omitempty"`                                         // enables device code logins (BeginDevice)
 	By                     string                 `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`                                                                            // output only
 	RedirectUrl            string                 `protobuf:"bytes,7,opt,name=redirect_url,json=redirectUrl,proto3" json:"redirect_url,omitempty"`                                       // output only: the URL to register with the provider; empty if the web UI is disabled
 	DeviceCodeForEngineers bool                   `protobuf:"varint,8,opt,name=device_code_for_engineers,json=deviceCodeForEngineers,proto3" json:"device_code_for_engineers,omitempty"` // also allow device code logins for SecurityEngineers
@@ -125,9 +125,11 @@ func (x *SSOProvider) GetDeviceCodeForEngineers() bool {
 }
 
 type PutProviderRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Provider      *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
-	ClientSecret  string                 `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"` // at most 1 KiB; empty: a public client. The previous secret is never carried over
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Provider *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
+	// at most 1 KiB; empty for a public OAuth client. An empty value does not keep the previous
+	// secret
+	ClientSecret  string `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,8 +355,9 @@ func (x *SSOAccount) GetCreatedUnix() int64 {
 }
 
 type ListAccountsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -399,7 +402,7 @@ func (x *ListAccountsRequest) GetAfter() string {
 type ListAccountsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Accounts      []*SSOAccount          `protobuf:"bytes,1,rep,name=accounts,proto3" json:"accounts,omitempty"`
-	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // empty on the last page
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -609,8 +612,9 @@ func (x *GetSSOStatusResponse) GetEnabled() bool {
 }
 
 type BeginSSORequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	LinkCode      string                 `protobuf:"bytes,1,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // code of a one-time link; the login binds the account to the link's user
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// code from a user's one-time link; the login then binds the provider account to that user
+	LinkCode      string `protobuf:"bytes,1,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -656,7 +660,7 @@ type BeginBrowserResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // the provider's authorization URL
 	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	Ticket        string                 `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"` // secret; store it in a cookie
+	Ticket        string                 `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"` // secret to pass to LoginBrowser; store it in a cookie
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -716,7 +720,7 @@ type LoginBrowserRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	Code          string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"` // empty if the provider has sent an error
+	Code          string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"` // OAuth authorization code; empty if the provider returned an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -776,7 +780,7 @@ type BeginDeviceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // where the user enters the user code
 	UserCode      string                 `protobuf:"bytes,2,opt,name=user_code,json=userCode,proto3" json:"user_code,omitempty"`
-	Ticket        string                 `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"` // secret: anyone who has it can obtain the token
+	Ticket        string                 `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"` // pass it to LoginDevice; keep it secret, because anyone who has it can obtain the token
 	ExpiresUnix   int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -843,7 +847,7 @@ func (x *BeginDeviceResponse) GetExpiresUnix() int64 {
 type LoginDeviceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // at most 8 hours
+	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // lifetime of the token; at most 8 hours
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -894,7 +898,7 @@ func (x *LoginDeviceRequest) GetTtlSeconds() int64 {
 
 type LoginDeviceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Login         *LoginResponse         `protobuf:"bytes,1,opt,name=login,proto3" json:"login,omitempty"` // absent: not approved yet
+	Login         *LoginResponse         `protobuf:"bytes,1,opt,name=login,proto3" json:"login,omitempty"` // unset until the user has approved the login
 	WaitMs        int64                  `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -44,21 +44,23 @@ type SSOServiceClient interface {
 	GetProvider(ctx context.Context, in *GetProviderRequest, opts ...grpc.CallOption) (*SSOProvider, error)
 	// DeleteProvider disables single sign-on and revokes its tokens.
 	DeleteProvider(ctx context.Context, in *DeleteProviderRequest, opts ...grpc.CallOption) (*DeleteProviderResponse, error)
-	// ListAccounts lists which user is bound to which account.
+	// ListAccounts lists users with the identity provider accounts that they are bound to.
 	ListAccounts(ctx context.Context, in *ListAccountsRequest, opts ...grpc.CallOption) (*ListAccountsResponse, error)
-	// Unbind disconnects a user from their account, and revokes the tokens issued through it.
+	// Unbind disconnects a user from their identity provider account, and revokes the tokens issued
+	// through that account.
 	Unbind(ctx context.Context, in *UnbindRequest, opts ...grpc.CallOption) (*UnbindResponse, error)
 	// GetSSOStatus reports whether a provider is configured. Like the methods below, it requires no
 	// token.
 	GetSSOStatus(ctx context.Context, in *GetSSOStatusRequest, opts ...grpc.CallOption) (*GetSSOStatusResponse, error)
 	// BeginBrowser starts a browser login. Only the web UI can call it.
 	BeginBrowser(ctx context.Context, in *BeginSSORequest, opts ...grpc.CallOption) (*BeginBrowserResponse, error)
-	// LoginBrowser completes a browser login. A ticket allows one attempt.
+	// LoginBrowser completes a browser login. The ticket that BeginBrowser returned is valid for one
+	// attempt.
 	LoginBrowser(ctx context.Context, in *LoginBrowserRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// BeginDevice starts a device code login (RFC 8628), which the user approves in any browser.
 	BeginDevice(ctx context.Context, in *BeginSSORequest, opts ...grpc.CallOption) (*BeginDeviceResponse, error)
-	// LoginDevice completes a device code login, or says when to poll again. A ticket yields one
-	// token.
+	// LoginDevice completes a device code login, or says when to poll again. The ticket that
+	// BeginDevice returned can be exchanged for only one token.
 	LoginDevice(ctx context.Context, in *LoginDeviceRequest, opts ...grpc.CallOption) (*LoginDeviceResponse, error)
 }
 
@@ -180,21 +182,23 @@ type SSOServiceServer interface {
 	GetProvider(context.Context, *GetProviderRequest) (*SSOProvider, error)
 	// DeleteProvider disables single sign-on and revokes its tokens.
 	DeleteProvider(context.Context, *DeleteProviderRequest) (*DeleteProviderResponse, error)
-	// ListAccounts lists which user is bound to which account.
+	// ListAccounts lists users with the identity provider accounts that they are bound to.
 	ListAccounts(context.Context, *ListAccountsRequest) (*ListAccountsResponse, error)
-	// Unbind disconnects a user from their account, and revokes the tokens issued through it.
+	// Unbind disconnects a user from their identity provider account, and revokes the tokens issued
+	// through that account.
 	Unbind(context.Context, *UnbindRequest) (*UnbindResponse, error)
 	// GetSSOStatus reports whether a provider is configured. Like the methods below, it requires no
 	// token.
 	GetSSOStatus(context.Context, *GetSSOStatusRequest) (*GetSSOStatusResponse, error)
 	// BeginBrowser starts a browser login. Only the web UI can call it.
 	BeginBrowser(context.Context, *BeginSSORequest) (*BeginBrowserResponse, error)
-	// LoginBrowser completes a browser login. A ticket allows one attempt.
+	// LoginBrowser completes a browser login. The ticket that BeginBrowser returned is valid for one
+	// attempt.
 	LoginBrowser(context.Context, *LoginBrowserRequest) (*LoginResponse, error)
 	// BeginDevice starts a device code login (RFC 8628), which the user approves in any browser.
 	BeginDevice(context.Context, *BeginSSORequest) (*BeginDeviceResponse, error)
-	// LoginDevice completes a device code login, or says when to poll again. A ticket yields one
-	// token.
+	// LoginDevice completes a device code login, or says when to poll again. The ticket that
+	// BeginDevice returned can be exchanged for only one token.
 	LoginDevice(context.Context, *LoginDeviceRequest) (*LoginDeviceResponse, error)
 	mustEmbedUnimplementedSSOServiceServer()
 }

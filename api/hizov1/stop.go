@@ -1,11 +1,12 @@
 package hizov1
 
-// MaxStopRotations is the maximum number of secrets in one StopIdentityRequest.
+// MaxStopRotations is the maximum number of secrets that one StopIdentityRequest may ask to rotate.
 const MaxStopRotations = 100
 
 // RevokedByRotation reports whether the value may still be valid, and rotating its secret would
 // revoke it.
 func (v *ReceivedValue) RevokedByRotation() bool {
-	// A value with an ID is a lease, even if it came from an upstream cluster.
+	// A value with an ID is a lease, and rotating a secret does not revoke a lease. That includes
+	// leases that were issued through an upstream.
 	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == ""
 }

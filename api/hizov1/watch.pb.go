@@ -26,10 +26,11 @@ const (
 type WatchRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Filters  []*WatchRequest_Filter `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
-	Pipeline bool                   `protobuf:"varint,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // changes of the caller's own pipeline
-	Cursor   string                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`      // the last cursor of an earlier stream; empty: begin now
-	// Watch all secrets that the caller may inject. Such a stream cannot resume from a cursor: it
-	// sends a resync instead, as it does whenever the caller's permissions may have changed.
+	Pipeline bool                   `protobuf:"varint,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // watch for changes to the pipeline that the caller runs
+	Cursor   string                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`      // resume after this cursor from an earlier stream; if empty, start from now
+	// Watch all secrets that the caller may inject. Such a stream cannot resume from a cursor. If it
+	// is given one, it sends a Position whose `resync` field is true. It also sends such a Position
+	// whenever the caller's permissions may have changed.
 	Injectable    bool `protobuf:"varint,4,opt,name=injectable,proto3" json:"injectable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -94,10 +95,11 @@ func (x *WatchRequest) GetInjectable() bool {
 }
 
 type WatchResponse struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Cursor        string                  `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"` // opaque; resumes after this message
-	Events        []*WatchResponse_Event  `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
-	Position      *WatchResponse_Position `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"` // sent first in a stream without a cursor, and on every resync
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Cursor string                 `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"` // opaque; pass it in a WatchRequest to resume after this message
+	Events []*WatchResponse_Event `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
+	// sent at the start of a stream that was opened without a cursor, and on every resync
+	Position      *WatchResponse_Position `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"` // A message that has neither events nor a position is a heartbeat.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,10 +159,10 @@ type ConsumerUse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: none yet
+	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // version that the process uses; 0 if it uses none yet
 	// A human-readable reason why this version is still in use: at most 200 printable ASCII
-	// characters. The leader keeps a consumer's first 8 notes in memory until a call replaces them.
-	// Repeat them in heartbeats, so that a new leader receives them.
+	// characters. The leader keeps a consumer's first 8 notes until a call replaces them. It keeps
+	// them only in memory, so repeat them in heartbeats in case the leader changes.
 	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,10 +227,11 @@ func (x *ConsumerUse) GetNote() string {
 }
 
 type RegisterConsumerRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                    // chosen by the process
-	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // the consumer becomes stale after this long without a heartbeat; 0: 300
-	Uses          []*ConsumerUse         `protobuf:"bytes,3,rep,name=uses,proto3" json:"uses,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // chosen by the process
+	// the consumer becomes stale after this long without a heartbeat; 0 means 300 seconds
+	TtlSeconds    int64          `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	Uses          []*ConsumerUse `protobuf:"bytes,3,rep,name=uses,proto3" json:"uses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -337,10 +340,13 @@ func (x *RegisterConsumerResponse) GetOutdated() bool {
 }
 
 type AckConsumerRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Uses          []*ConsumerUse         `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`            // must refer to registered secrets; empty: a heartbeat
-	Heartbeat     bool                   `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // uses only carry notes and change no version
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// only secrets that the consumer has registered; if empty, the call is just a heartbeat
+	Uses []*ConsumerUse `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`
+	// If true, the call is only a heartbeat. The notes in the `uses` field are stored, but its
+	// versions are ignored.
+	Heartbeat     bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -526,7 +532,7 @@ type ListConsumersRequest struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`      // a secret's path, or empty
 	Prefix        bool                   `protobuf:"varint,3,opt,name=prefix,proto3" json:"prefix,omitempty"` // treat path as a prefix
 	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	After         string                 `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: next from the previous page
+	After         string                 `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: the `next` field of the previous response
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,10 +655,12 @@ func (x *ListConsumersResponse) GetNext() string {
 }
 
 type WatchRequest_Filter struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`      // a secret's path, or a path prefix if prefix is set; an empty prefix matches the whole vault
-	Prefix        bool                   `protobuf:"varint,3,opt,name=prefix,proto3" json:"prefix,omitempty"` // requires the watch permission on the vault
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	// a secret's path, or a path prefix if the `prefix` field is true; an empty prefix matches the
+	// whole vault
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Prefix        bool   `protobuf:"varint,3,opt,name=prefix,proto3" json:"prefix,omitempty"` // treat path as a prefix; requires the "watch" permission on the vault
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -784,11 +792,12 @@ func (x *WatchResponse_Event) GetTimeUnixMs() int64 {
 	return 0
 }
 
-// Position holds the current versions of the secrets that the filters name, as of the cursor or
-// later.
+// Position holds the current versions of the secrets that the request's filters name. The
+// versions are at least as recent as the response's cursor.
 type WatchResponse_Position struct {
-	state         protoimpl.MessageState           `protogen:"open.v1"`
-	Resync        bool                             `protobuf:"varint,1,opt,name=resync,proto3" json:"resync,omitempty"` // events after the request's cursor were lost: read everything again
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// events after the request's cursor were lost, so the client must read all its secrets again
+	Resync        bool                             `protobuf:"varint,1,opt,name=resync,proto3" json:"resync,omitempty"`
 	Secrets       []*WatchResponse_Position_Secret `protobuf:"bytes,2,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -842,7 +851,7 @@ type WatchResponse_Position_Secret struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // current; 0: none
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // current version; 0 if the secret has none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -904,9 +913,9 @@ type ListConsumersResponse_Consumer struct {
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Vault         string                 `protobuf:"bytes,3,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"` // in use; 0: none yet
+	Version       uint32                 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"` // version that the consumer uses; 0 if it uses none yet
 	Current       uint32                 `protobuf:"varint,6,opt,name=current,proto3" json:"current,omitempty"` // current version of the secret
-	Stale         bool                   `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`     // missed its heartbeat, so rotations do not wait for it
+	Stale         bool                   `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`     // the consumer has missed its heartbeat, so rotations do not wait for it
 	SinceUnixMs   int64                  `protobuf:"varint,8,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	SeenUnixMs    int64                  `protobuf:"varint,9,opt,name=seen_unix_ms,json=seenUnixMs,proto3" json:"seen_unix_ms,omitempty"`
 	ExpiresUnixMs int64                  `protobuf:"varint,10,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`

@@ -32,14 +32,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type WatchServiceClient interface {
-	// Watch streams changes by name and version, without values. Each change is delivered at least
-	// once, in log order. Any unsealed node can serve it. The caller's permissions are checked again
-	// for every event.
+	// Watch streams changes to secrets. Events contain names and versions, but no values. Each change
+	// is delivered at least once, in log order. Any unsealed node can serve the stream. The caller's
+	// permissions are checked again for every event.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
-	// RegisterConsumer registers a running process of the caller with the versions that it uses. It replaces an earlier
-	// registration.
+	// RegisterConsumer registers one of the caller's running processes, and the secret versions that
+	// the process uses. It replaces an earlier registration.
 	RegisterConsumer(ctx context.Context, in *RegisterConsumerRequest, opts ...grpc.CallOption) (*RegisterConsumerResponse, error)
-	// AckConsumer reports that the process has switched versions. Without uses it is a heartbeat.
+	// AckConsumer reports that the process has switched versions. If the request's `uses` field is
+	// empty, the call is only a heartbeat.
 	AckConsumer(ctx context.Context, in *AckConsumerRequest, opts ...grpc.CallOption) (*AckConsumerResponse, error)
 	LeaveConsumer(ctx context.Context, in *LeaveConsumerRequest, opts ...grpc.CallOption) (*LeaveConsumerResponse, error)
 	ListConsumers(ctx context.Context, in *ListConsumersRequest, opts ...grpc.CallOption) (*ListConsumersResponse, error)
@@ -116,14 +117,15 @@ func (c *watchServiceClient) ListConsumers(ctx context.Context, in *ListConsumer
 // All implementations must embed UnimplementedWatchServiceServer
 // for forward compatibility.
 type WatchServiceServer interface {
-	// Watch streams changes by name and version, without values. Each change is delivered at least
-	// once, in log order. Any unsealed node can serve it. The caller's permissions are checked again
-	// for every event.
+	// Watch streams changes to secrets. Events contain names and versions, but no values. Each change
+	// is delivered at least once, in log order. Any unsealed node can serve the stream. The caller's
+	// permissions are checked again for every event.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
-	// RegisterConsumer registers a running process of the caller with the versions that it uses. It replaces an earlier
-	// registration.
+	// RegisterConsumer registers one of the caller's running processes, and the secret versions that
+	// the process uses. It replaces an earlier registration.
 	RegisterConsumer(context.Context, *RegisterConsumerRequest) (*RegisterConsumerResponse, error)
-	// AckConsumer reports that the process has switched versions. Without uses it is a heartbeat.
+	// AckConsumer reports that the process has switched versions. If the request's `uses` field is
+	// empty, the call is only a heartbeat.
 	AckConsumer(context.Context, *AckConsumerRequest) (*AckConsumerResponse, error)
 	LeaveConsumer(context.Context, *LeaveConsumerRequest) (*LeaveConsumerResponse, error)
 	ListConsumers(context.Context, *ListConsumersRequest) (*ListConsumersResponse, error)

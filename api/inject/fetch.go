@@ -20,24 +20,25 @@ type Injector interface {
 	Inject(ctx context.Context, in *hizov1.InjectRequest, opts ...grpc.CallOption) (*hizov1.InjectResponse, error)
 }
 
-// Request lists the values that one execution needs. The cluster returns all of them or none.
+// Request lists the values that one run of a job needs. The cluster returns all of them or none.
 type Request struct {
 	Execution  string // identifies the run in the audit log
 	References []name.Reference
-	Sealed     []Sealed // encrypted variables from the job's own configuration
-	Pipeline   bool     // request all variables of the caller's pipeline
+	Encrypted  []EncryptedVariable // encrypted variables from the job's own configuration
+	Pipeline   bool                // request all variables of the caller's pipeline
 
-	// Lifetime asks the cluster to keep rotations from retiring the values for this long (see
-	// Values.Until). It is in whole seconds, at most one hour, and requires references without a
-	// version. 0 means that the values are used for an unknown time.
+	// Lifetime is how long the caller will use the values. Rotations do not retire them during that
+	// time (see Values.Until). It must be whole seconds and at most one hour, and the references
+	// must not pin a version. 0 means that the time is unknown.
 	Lifetime time.Duration
-	// Consumer means that the caller will register as a consumer, so rotations do not also list it
-	// as a recipient.
+	// Consumer means that the caller will register as a consumer of the secrets (see WatchService).
+	// The status of a rotation then lists the caller only once, as a consumer, and not again as a
+	// recipient of the value.
 	Consumer bool
 }
 
-// Sealed is an encrypted variable: its name and its ciphertext.
-type Sealed struct {
+// EncryptedVariable is the name and the ciphertext of a variable that the job supplies.
+type EncryptedVariable struct {
 	Name string
 	Text string // ciphertext, starting with "hizo:v1:"
 }
@@ -45,13 +46,17 @@ type Sealed struct {
 // Values are the values that Fetch has returned. Wipe them after use.
 type Values struct {
 	Principal string
-	Pipeline  string        // VAULT/NAME of the pipeline, if Request.Sealed or Request.Pipeline was set
-	Values    []Value       // values of Request.References, in order
-	Variables []Variable    // variables of Request.Sealed in order, then the pipeline's variables by name
+	Pipeline  string  // VAULT/NAME of the pipeline, if Request.Encrypted or Request.Pipeline was set
+	Values    []Value // values of Request.References, in order
+	// the variables of Request.Encrypted in order, followed by the pipeline's variables sorted by
+	// name
+	Variables []Variable
 	Offline   time.Duration // how long this machine may cache the values; 0 forbids caching
-	Until     time.Time     // expiry on this machine's clock, if the request had a Lifetime
-	Missing   []string      // variables that the pipeline expects from the job, but Request.Sealed lacks
-	Warnings  []string      // warnings for the user about fields that a #* reference skipped
+	// when the values expire, by this machine's clock; set only if the request had a Lifetime
+	Until time.Time
+	// variables that the pipeline expects the job to supply, but that are not in Request.Encrypted
+	Missing  []string
+	Warnings []string // warnings for the user about fields that a wildcard reference (#*) skipped
 }
 
 // Value is the value of one reference.
@@ -64,13 +69,13 @@ type Value struct {
 type Variable struct {
 	Name    string
 	Value   secret.Bytes // empty if Source refers to a lease or an upstream
-	Source  string       // the declared reference, or "seal:" and the digest of an encrypted variable
+	Source  string       // the declared reference, or "sha256:" and the digest of an encrypted variable
 	Version uint32       // version of the secret, if Source is a reference
 	Lease   bool         // Source refers to a lease, which the caller must request
-	Connect bool         // Source refers to an upstream, for which the caller must run a broker
+	Connect bool         // Source refers to an upstream server; the caller must run a credential proxy for it
 
-	// Composition is set if Source is a composition. Value is then empty, and Parts holds the
-	// values of its secret references, in order.
+	// Composition is set if Source is a template with references in braces. Value is then empty,
+	// and Parts holds the values of the template's secret references, in order.
 	Composition *name.Composition
 	Parts       []Value
 }
@@ -88,8 +93,8 @@ func (v *Values) Wipe() {
 	}
 }
 
-// Fetch gets the values of one execution and decrypts them. The cluster encrypts them to a key that
-// exists only during this call.
+// Fetch gets the values for one run of a job and decrypts them. The cluster encrypts them to a key
+// that exists only during this call.
 func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
@@ -101,8 +106,9 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 			Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: uint32(ref.Version),
 		})
 	}
-	for _, s := range r.Sealed {
-		request.Sealed = append(request.Sealed, &hizov1.InjectRequest_Sealed{Name: s.Name, Text: s.Text})
+	for _, s := range r.Encrypted {
+		request.Encrypted = append(request.Encrypted,
+			&hizov1.InjectRequest_EncryptedVariable{Name: s.Name, Text: s.Text})
 	}
 	request.LifetimeSeconds, request.Consumer = uint32(r.Lifetime/time.Second), r.Consumer
 	asked := time.Now()
@@ -119,8 +125,9 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 		return nil, err
 	}
 	if r.Lifetime != 0 {
-		// Cap the expiry by the local clock, which would reach the cluster's expiry too late if it
-		// runs behind.
+		// Also limit the expiry to the requested lifetime as measured by the local clock. If that
+		// clock is behind, it would reach the cluster's timestamp only after the values have
+		// expired.
 		values.Until = time.Unix(min(resp.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
 	}
 	return values, nil
@@ -133,7 +140,8 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		Warnings: resp.GetWarnings(),
 	}
 	out.Offline = time.Duration(resp.GetOfflineSeconds()) * time.Second
-	// The values of composed variables follow those that the request names.
+	// A composed variable is a template that contains references. In the response, the values of
+	// those references come after the values of r.References.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}
 	for i, v := range resp.GetVariables() {
 		if !name.IsComposition(v.GetSource()) {
@@ -151,7 +159,7 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		}
 		composed[i] = composedAt{&c, from, len(refs)}
 	}
-	if len(resp.GetValues()) != len(refs) || len(resp.GetVariables()) < len(r.Sealed) {
+	if len(resp.GetValues()) != len(refs) || len(resp.GetVariables()) < len(r.Encrypted) {
 		return out, fmt.Errorf("the cluster returned %d values for %d references: check that the server is of the same version", len(resp.GetValues()), len(refs))
 	}
 	for i, ref := range refs {
@@ -170,7 +178,7 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 	}
 	seen := map[string]bool{}
 	for i, v := range resp.GetVariables() {
-		if i < len(r.Sealed) && v.GetName() != r.Sealed[i].Name || seen[v.GetName()] {
+		if i < len(r.Encrypted) && v.GetName() != r.Encrypted[i].Name || seen[v.GetName()] {
 			return out, fmt.Errorf("the cluster returned the unexpected variable %s: this must not happen, do not trust the server", v.GetName())
 		}
 		seen[v.GetName()] = true

@@ -53,8 +53,8 @@ func (l *liar) Inject(
 		}
 		out.Variables = append(out.Variables, v)
 	}
-	for _, s := range req.GetSealed() {
-		variable(s.GetName(), "seal:00", 0)
+	for _, s := range req.GetEncrypted() {
+		variable(s.GetName(), "sha256:00", 0)
 	}
 	variable("PIPELINE", "hizo://ml/db#f", 2)
 	out.Variables = append(out.Variables, &hizov1.InjectResponse_Variable{
@@ -70,14 +70,14 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 	ref := name.Reference{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password", Version: 3}
 	request := inject.Request{
 		Execution: "run", Pipeline: true, References: []name.Reference{ref},
-		Sealed: []inject.Sealed{{Name: "A", Text: "hizo:v1:a"}, {Name: "B", Text: "hizo:v1:b"}},
+		Encrypted: []inject.EncryptedVariable{{Name: "A", Text: "hizo:v1:a"}, {Name: "B", Text: "hizo:v1:b"}},
 	}
 	honest := &liar{t: t}
 	got, err := inject.Fetch(t.Context(), honest, request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if honest.asked.GetSealed()[1].GetName() != "B" || !honest.asked.GetPipeline() ||
+	if honest.asked.GetEncrypted()[1].GetName() != "B" || !honest.asked.GetPipeline() ||
 		honest.asked.GetRefs()[0].GetVersion() != 3 {
 		t.Errorf("asked for %v", honest.asked)
 	}
@@ -133,8 +133,8 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 	}
 }
 
-// The expiry that Fetch returns is never later than the one that the cluster recorded, on either
-// the local or the cluster's clock.
+// Fetch never returns an expiry later than the one that the cluster recorded, whether measured by
+// the local clock or by the cluster's clock.
 func TestFetchRequiresARecordedExpiry(t *testing.T) {
 	fetch := func(recorded int64) (*inject.Values, error) {
 		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}

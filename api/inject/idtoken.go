@@ -18,8 +18,8 @@ func SealIDToken(executionKey []byte, audience string, token secret.Bytes) ([]by
 	return hybrid.Seal(executionKey, idTokenInfo(audience), token.Reveal())
 }
 
-// FetchIDToken gets a new ID token of the caller's pipeline, and its lifetime. execution names the
-// run in the audit log.
+// FetchIDToken returns a new ID token for the caller's pipeline, and the token's lifetime. The
+// execution argument names the run in the audit log.
 func FetchIDToken(
 	ctx context.Context, from hizov1.IDTokenServiceClient, audience, execution string,
 ) (secret.Bytes, time.Duration, error) {

@@ -1,4 +1,5 @@
-// Package inject delivers values to one execution of a job. Server and client share it.
+// Package inject delivers secret values to one execution (run) of a job. Both the server and the
+// client use it.
 //
 // The execution generates a key pair and sends the public key with the request. The cluster
 // encrypts the values to it with HPKE (RFC 9180). The private key never leaves the process. Each

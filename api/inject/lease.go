@@ -10,7 +10,7 @@ import (
 
 const leaseDomain = "hizo/lease/v1"
 
-// LeaseTarget is the Target of the user name or the password of a lease.
+// LeaseTarget is like Target, for the user name or the password of a lease.
 type LeaseTarget struct {
 	Cluster   string // cluster ID as 32 hex digits
 	Principal string // recipient, such as "workload/train"

@@ -13,7 +13,7 @@ import (
 
 const upstreamDomain = "hizo/upstream/v1"
 
-// UpstreamTarget is the Target of an upstream's credential that is sent to a broker.
+// UpstreamTarget is like Target, for an upstream's credential that is sent to a broker.
 type UpstreamTarget struct {
 	Cluster   string // cluster ID as 32 hex digits
 	Principal string // recipient, such as "workload/train"
@@ -39,7 +39,8 @@ func SealUpstream(executionKey []byte, t UpstreamTarget, r *hizov1.UpstreamRelea
 	return hybrid.Seal(executionKey, t.Info(), plain)
 }
 
-// OpenUpstream decrypts the result of SealUpstream for the same target. Clear its fields after use.
+// OpenUpstream decrypts the result of SealUpstream for the same target. The caller must clear the
+// returned secret fields after use.
 func OpenUpstream(key *hybrid.Key, t UpstreamTarget, sealed []byte) (*hizov1.UpstreamRelease, error) {
 	plain, err := key.Open(sealed, t.Info())
 	if err != nil {

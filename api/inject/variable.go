@@ -10,13 +10,13 @@ import (
 
 const variableDomain = "hizo/inject/variable/v1"
 
-// VariableTarget is the Target of a variable of a pipeline.
+// VariableTarget is like Target, for a variable of a pipeline.
 type VariableTarget struct {
 	Cluster   string // cluster ID as 32 hex digits
 	Principal string // recipient, such as "workload/train"
 	Pipeline  string // VAULT/NAME, such as "ml/train"
 	Variable  string
-	Source    string // a reference, or "seal:" and the digest of an encrypted variable
+	Source    string // a reference, or "sha256:" and the digest of an encrypted variable
 	Version   uint32 // version of the secret, if Source is a reference
 }
 

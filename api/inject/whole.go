@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// WholeRequest names one version of a secret. Execution and Consumer are as in Request.
+// WholeRequest asks for all fields of one version of a secret. Its Execution and Consumer fields
+// have the same meaning as in Request.
 type WholeRequest struct {
 	Execution string
 	Secret    name.Resource
@@ -17,8 +18,9 @@ type WholeRequest struct {
 	Consumer  bool
 }
 
-// FetchWhole gets all fields of one version that the caller is allowed to inject, and decrypts them
-// as Fetch does. The result has the type of a reveal's response. Clear its fields after use.
+// FetchWhole gets those fields of one secret version that the caller is allowed to inject, and
+// decrypts them as Fetch does. It returns them as a RevealResponse. Clear the response's fields
+// after use.
 func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.RevealResponse, error) {
 	secret, version := r.Secret, r.Version
 	key, err := hybrid.NewKey()

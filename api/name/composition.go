@@ -11,8 +11,8 @@ import (
 //
 //	postgres://{hizo://ml/pg#username}:{hizo://ml/pg#password}@db/iris
 //
-// Each value is quoted according to its position in the text. {REFERENCE|QUOTING} selects a quoting
-// explicitly.
+// Each substituted value is escaped to suit the surrounding text, such as a URL or JSON. The form
+// {REFERENCE|QUOTING} selects the escaping explicitly.
 type Composition struct {
 	Text  string
 	Parts []Part
@@ -34,7 +34,8 @@ func (p Part) String() string {
 	return p.Lease.String()
 }
 
-// HasReference reports whether a reference begins anywhere in a text. The reference may be invalid.
+// HasReference reports whether s contains the scheme of a reference, such as "hizo://". The
+// reference may be invalid.
 func HasReference(s string) bool {
 	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
@@ -47,7 +48,8 @@ func beginsAsReference(s string) bool {
 	return IsReference(s) || IsLeaseReference(s) || IsConnectReference(s)
 }
 
-// References returns the references in a reference or a composition, in canonical form.
+// References returns the references in s, which is either a single reference or a composition. They
+// are in canonical form.
 func References(s string) (list []string) {
 	if beginsAsReference(s) {
 		return []string{s}
@@ -60,9 +62,9 @@ func References(s string) (list []string) {
 
 var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 
-// ParseComposition parses a composition. A reference outside of braces is an error, because a
-// program would mistake it for the value. Errors match ErrNotCanonical. They quote references but
-// no other text, which may be a secret.
+// ParseComposition parses a composition. A reference outside of braces is an error: it would not be
+// replaced, and the program would use the reference text as if it were the value. Errors match
+// ErrNotCanonical. They quote only the references, because the other text may be a secret.
 func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, ConnectScheme) {
 		return Composition{}, errComposedConnect
@@ -115,14 +117,15 @@ func parsePart(text string) (Part, error) {
 	return Part{Ref: &ref}, err
 }
 
-// Fill returns the text with one value for each part. It fails if a value can't be quoted for its
-// position.
+// Fill returns the text with each reference replaced by the corresponding value. It fails if a
+// value can't be quoted for its position.
 func (c Composition) Fill(values [][]byte) ([]byte, error) {
 	size := len(c.Text)
 	for _, v := range values {
 		size += maxQuoted * len(v)
 	}
-	out, at := make([]byte, 0, size), 0 // the buffer is never reallocated, so no copy of a value is left in memory
+	// preallocate, because growing the buffer would leave copies of secret values in memory
+	out, at := make([]byte, 0, size), 0
 	for i, p := range c.Parts {
 		next, err := p.quoting(append(out, c.Text[at:p.from]...), values[i])
 		if err != nil {

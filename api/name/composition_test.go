@@ -22,7 +22,7 @@ func fill(text, value string) (string, error) {
 	return string(out), err
 }
 
-func TestValuesAreQuotedForTheirPlace(t *testing.T) {
+func TestValuesAreQuotedForTheirContext(t *testing.T) {
 	for text, want := range map[string]string{
 		`postgres://<>:<>@db/iris`:     `postgres://a%3A%27%20%40%22:a%3A%27%20%40%22@db/iris`,
 		`redis://u@<>/0`:               `redis://u@a:%27%20%40%22/0`,
@@ -43,7 +43,7 @@ func TestValuesAreQuotedForTheirPlace(t *testing.T) {
 	}
 }
 
-func TestUnresolvedReferencesAreRefused(t *testing.T) {
+func TestUnresolvedReferencesAreRejected(t *testing.T) {
 	for _, text := range []string{
 		"hizo://ml/db#f", "<", "$<>", "<|base32>", "{hizo://ml/db}", "<> hizo-lease://ml/r#username", "<@4294967296>",
 		strings.Repeat("<>", 65),

@@ -20,7 +20,7 @@ func FuzzPath(f *testing.F) {
 		got, err := Path(s)
 		if err != nil {
 			if got != "" {
-				t.Fatalf("refused and yet answered %+q", got)
+				t.Fatalf("rejected and yet answered %+q", got)
 			}
 			return
 		}

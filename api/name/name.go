@@ -5,8 +5,8 @@
 // names with two spellings: "..", "//", upper case, or lookalike letters. A name that this package
 // accepts is stored, compared, authorized and audited byte for byte.
 //
-// Names of vaults, users, workloads, nodes and policies are lower-case ASCII. Paths may have
-// letters of one script, in Unicode's normal form C.
+// Names of vaults, users, workloads, nodes and policies are lower-case ASCII. A path may contain
+// the letters of one Unicode script, in normalization form C (NFC).
 package name
 
 import (
@@ -29,7 +29,7 @@ const (
 	MaxField    = 128
 )
 
-// ErrNotCanonical matches every validation error of this package.
+// ErrNotCanonical is wrapped by every validation error of this package.
 var ErrNotCanonical = errors.New("not a canonical name")
 
 // Error describes a rejected name, and says what to write instead.
@@ -62,8 +62,8 @@ func quote(s string) string {
 // Vault checks the name of a vault and returns it unchanged.
 func Vault(s string) (string, error) { return label("vault name", s, MaxVault, "") }
 
-// User checks the name of a person, without the "user/" of a principal.
-// '@' is allowed, so that a mail address can be a user name.
+// User checks the name of a user, without the "user/" prefix of a principal. '@' is allowed, so
+// that an email address can be a user name.
 func User(s string) (string, error) { return label("user name", s, MaxUser, "@") }
 
 // Workload checks the name of a workload identity.
@@ -79,57 +79,57 @@ func Policy(s string) (string, error) { return label("policy name", s, MaxPolicy
 func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "") }
 
 // label validates a short ASCII name. The name must begin and end with a–z or 0–9. In between, it
-// may also have non-consecutive '-', '_', '.' and the given extra characters.
+// may also contain '-', '_', '.' and the given extra characters, but not two of them in a row.
 func label(what, s string, most int, extra string) (string, error) {
-	refuse := func(format string, args ...any) (string, error) {
+	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}
 	}
 	switch {
 	case s == "":
-		return refuse("is empty")
+		return reject("is empty")
 	case len(s) > most:
-		return refuse("is %d bytes long, at most %d are allowed", len(s), most)
+		return reject("is %d bytes long, at most %d are allowed", len(s), most)
 	case strings.Contains(s, ".."):
-		return refuse("must not contain %q", "..")
+		return reject("must not contain %q", "..")
 	}
 	for i := range len(s) {
 		c := s[i]
 		switch {
 		case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
 		case 'A' <= c && c <= 'Z':
-			return refuse("has an upper-case letter at byte %d: use lower case", i)
+			return reject("has an upper-case letter at byte %d: use lower case", i)
 		case c == '-' || c == '_' || c == '.' || strings.IndexByte(extra, c) >= 0:
 			if i == 0 || i == len(s)-1 {
-				return refuse("must begin and end with a letter or digit, not %q", rune(c))
+				return reject("must begin and end with a letter or digit, not %q", rune(c))
 			}
 		default:
-			return refuse("has a byte that is not allowed (0x%02x) at %d: use a–z, 0–9, '-', '_', '.'", c, i)
+			return reject("has a byte that is not allowed (0x%02x) at %d: use a–z, 0–9, '-', '_', '.'", c, i)
 		}
 	}
 	return s, nil
 }
 
-// Field checks the name of one field of a secret. It has ASCII letters of either case, digits, '-',
-// '_' and '.'. It must not begin with '-', which a command line would read as a flag, and must not
-// be dots only.
+// Field checks the name of one field of a secret. The name may contain ASCII letters of either
+// case, digits, '-', '_' and '.'. It must not consist only of dots. It must not begin with '-',
+// which a command line would read as a flag.
 func Field(s string) (string, error) {
-	refuse := func(format string, args ...any) (string, error) {
+	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "field", Input: s, Reason: fmt.Sprintf(format, args...)}
 	}
 	switch {
 	case s == "":
-		return refuse("is empty")
+		return reject("is empty")
 	case len(s) > MaxField:
-		return refuse("is %d bytes long, at most %d are allowed", len(s), MaxField)
+		return reject("is %d bytes long, at most %d are allowed", len(s), MaxField)
 	case s[0] == '-':
-		return refuse("must not begin with '-'")
+		return reject("must not begin with '-'")
 	case strings.Trim(s, ".") == "":
-		return refuse("must not consist of dots")
+		return reject("must not consist of dots")
 	}
 	for i := range len(s) {
 		c := s[i]
 		if !isAlnum(c) && c != '-' && c != '_' && c != '.' {
-			return refuse("has a byte that is not allowed (0x%02x) at %d: use letters, digits, '-', '_', '.'", c, i)
+			return reject("has a byte that is not allowed (0x%02x) at %d: use letters, digits, '-', '_', '.'", c, i)
 		}
 	}
 	return s, nil
@@ -142,7 +142,7 @@ func isAlnum(c byte) bool {
 // Issuer checks the name of an issuer of workload identities.
 func Issuer(s string) (string, error) { return label("issuer name", s, MaxPolicy, "") }
 
-// Binding checks the name of a binding of claims to a workload.
+// Binding checks the name of a binding, which maps the claims of a JWT to a workload.
 func Binding(s string) (string, error) { return label("binding name", s, MaxPolicy, "") }
 
 // Sink checks the name of an audit sink.

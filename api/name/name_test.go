@@ -54,7 +54,7 @@ func TestLabels(t *testing.T) {
 		for why, s := range bad {
 			got, err := check(s)
 			if !errors.Is(err, ErrNotCanonical) || got != "" {
-				t.Errorf("%s with %s, %q: %q, %v; want a refusal", what, why, s, got, err)
+				t.Errorf("%s with %s, %q: %q, %v; want a rejection", what, why, s, got, err)
 			}
 		}
 		_, err := check("a@b.example")
@@ -156,7 +156,7 @@ func TestPath(t *testing.T) {
 	for why, s := range bad {
 		got, err := Path(s)
 		if !errors.Is(err, ErrNotCanonical) || got != "" {
-			t.Errorf("%s, %+q: %+q, %v; want a refusal", why, s, got, err)
+			t.Errorf("%s, %+q: %+q, %v; want a rejection", why, s, got, err)
 		}
 	}
 }
@@ -173,7 +173,7 @@ func TestField(t *testing.T) {
 		"", ".", "..", "-a", "a b", "a=b", "a@1", "a#b", "a/b", "a\n", "é", "a\x00", strings.Repeat("f", MaxField+1),
 	} {
 		if got, err := Field(s); !errors.Is(err, ErrNotCanonical) || got != "" {
-			t.Errorf("%q: %q, %v; want a refusal", s, got, err)
+			t.Errorf("%q: %q, %v; want a rejection", s, got, err)
 		}
 	}
 }
@@ -228,7 +228,7 @@ func TestParseReference(t *testing.T) {
 		"hizo://ml/db?x=1#f", longest.String() + "0",
 	} {
 		if got, err := ParseReference(s); !errors.Is(err, ErrNotCanonical) || got != (Reference{}) {
-			t.Errorf("%q: %+v, %v; want a refusal", s, got, err)
+			t.Errorf("%q: %+v, %v; want a rejection", s, got, err)
 		}
 	}
 }
@@ -249,7 +249,7 @@ func TestParsePrincipal(t *testing.T) {
 		"users/alice", "user/alice ",
 	} {
 		if got, err := ParsePrincipal(s); !errors.Is(err, ErrNotCanonical) || !got.IsZero() {
-			t.Errorf("%q: %v, %v; want a refusal", s, got, err)
+			t.Errorf("%q: %v, %v; want a rejection", s, got, err)
 		}
 	}
 }

@@ -9,42 +9,45 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// pathPunctuation is the ASCII punctuation that a path may contain. The rest is excluded on
-// purpose: '#' and '@' end a path in a reference, '%' begins a URL escape, '\\' is another
-// separator, and '*' and '?' are wildcards. Quotes, '$' and braces are special in templates, and
-// '~' and white space in shells.
+// pathPunctuation is the ASCII punctuation that a path may contain. Other characters are excluded
+// on purpose:
+//   - '#' and '@' end a path in a reference.
+//   - '%' begins a URL escape, and a backslash is another path separator.
+//   - '*' and '?' are wildcards.
+//   - Quotes, '$' and braces are special in templates.
+//   - '~' and white space are special in shells.
 const pathPunctuation = "-_.+=:,"
 
-// Path checks the path of a secret in its vault. Its segments are divided by single slashes,
-// without a slash at either end.
+// Path checks the path of a secret in its vault. Segments are separated by single slashes, and the
+// path must not begin or end with a slash.
 func Path(s string) (string, error) {
-	refuse := func(format string, args ...any) (string, error) {
+	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "path", Input: s, Reason: fmt.Sprintf(format, args...)}
 	}
 	switch {
 	case s == "":
-		return refuse("is empty")
+		return reject("is empty")
 	case len(s) > MaxPath:
-		return refuse("is %d bytes long, at most %d are allowed", len(s), MaxPath)
+		return reject("is %d bytes long, at most %d are allowed", len(s), MaxPath)
 	case !utf8.ValidString(s):
-		return refuse("is not valid UTF-8")
+		return reject("is not valid UTF-8")
 	case s[0] == '/':
-		return refuse("must not begin with a slash")
+		return reject("must not begin with a slash")
 	case s[len(s)-1] == '/':
-		return refuse("must not end with a slash")
+		return reject("must not end with a slash")
 	case strings.Contains(s, "//"):
-		return refuse("must not contain %q", "//")
+		return reject("must not contain %q", "//")
 	case strings.Count(s, "/") >= MaxSegments:
-		return refuse("has %d segments, at most %d are allowed", strings.Count(s, "/")+1, MaxSegments)
+		return reject("has %d segments, at most %d are allowed", strings.Count(s, "/")+1, MaxSegments)
 	}
 	ascii := true
 	for segment := range strings.SplitSeq(s, "/") {
 		if strings.Trim(segment, ".") == "" {
-			return refuse("must not contain the segment %q", segment)
+			return reject("must not contain the segment %q", segment)
 		}
 		for i, r := range segment {
 			if reason := pathRune(r, i == 0); reason != "" {
-				return refuse("%s", reason)
+				return reject("%s", reason)
 			}
 			ascii = ascii && r < utf8.RuneSelf
 		}
@@ -53,16 +56,16 @@ func Path(s string) (string, error) {
 		return s, nil
 	}
 	if !norm.NFC.IsNormalString(s) {
-		return refuse("is not in Unicode normal form C: send %s", quote(norm.NFC.String(s)))
+		return reject("is not in Unicode normal form C: send %s", quote(norm.NFC.String(s)))
 	}
 	// Compatibility forms, such as full-width letters and ligatures, are valid in normal form C but
 	// look like other letters.
 	if !norm.NFKC.IsNormalString(s) {
-		return refuse("has letters that only look like others (compatibility forms): send %s",
+		return reject("has letters that only look like others (compatibility forms): send %s",
 			quote(norm.NFKC.String(s)))
 	}
 	if a, b, mixed := mixedScripts(s); mixed {
-		return refuse("mixes %s and %s letters, which can look alike", a, b)
+		return reject("mixes %s and %s letters, which can look alike", a, b)
 	}
 	return s, nil
 }
@@ -84,8 +87,8 @@ func pathRune(r rune, first bool) string {
 		return fmt.Sprintf("has a character that is not allowed (%q)", r)
 	}
 	switch {
-	// These are invisible, although Unicode calls some of them letters or marks: Hangul fillers,
-	// variation selectors, the grapheme joiner (UTS #39, section 3.1).
+	// Reject invisible characters, even those that Unicode classifies as letters or marks: Hangul
+	// fillers, variation selectors and the grapheme joiner (UTS #39, section 3.1).
 	case unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector):
 		return fmt.Sprintf("has an invisible character (%U)", r)
 	case unicode.IsLetter(r), unicode.Is(unicode.Nd, r):
@@ -99,8 +102,9 @@ func pathRune(r rune, first bool) string {
 	return fmt.Sprintf("has a character that is neither letter nor digit (%U)", r)
 }
 
-// lookalikes are scripts with letters that look alike. A path may use only one of them. Two paths
-// in different scripts can still look the same, and listings then show both.
+// lookalikes are the Unicode scripts whose letters can be confused with each other. A path may use
+// only one of them. Two paths that each use a different script can still look the same, but a
+// listing would then show what looks like a duplicate.
 var lookalikes = []struct {
 	name  string
 	table *unicode.RangeTable

@@ -19,7 +19,7 @@ type PipelineName struct{ Vault, Name string }
 
 func (p PipelineName) String() string { return p.Vault + "/" + p.Name }
 
-// ParsePipeline reads "VAULT/NAME".
+// ParsePipeline parses "VAULT/NAME".
 func ParsePipeline(s string) (PipelineName, error) {
 	vault, pipeline, ok := strings.Cut(s, "/")
 	if !ok {
@@ -34,31 +34,32 @@ func ParsePipeline(s string) (PipelineName, error) {
 	return PipelineName{Vault: vault, Name: pipeline}, nil
 }
 
-// Variable checks the name of an environment variable: letters (case counts), digits and '_', not
-// beginning with a digit.
+// Variable checks the name of an environment variable. The name is case-sensitive, consists of
+// letters, digits and '_', and must not begin with a digit.
 func Variable(s string) (string, error) {
-	refuse := func(format string, args ...any) (string, error) {
+	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "variable", Input: s, Reason: fmt.Sprintf(format, args...)}
 	}
 	switch {
 	case s == "":
-		return refuse("is empty")
+		return reject("is empty")
 	case len(s) > MaxVariable:
-		return refuse("is %d bytes long, at most %d are allowed", len(s), MaxVariable)
+		return reject("is %d bytes long, at most %d are allowed", len(s), MaxVariable)
 	case '0' <= s[0] && s[0] <= '9':
-		return refuse("must not begin with a digit")
+		return reject("must not begin with a digit")
 	}
 	for i := range len(s) {
 		if c := s[i]; !isAlnum(c) && c != '_' {
-			return refuse("has a byte that is not allowed (0x%02x) at %d: use letters, digits and '_'", c, i)
+			return reject("has a byte that is not allowed (0x%02x) at %d: use letters, digits and '_'", c, i)
 		}
 	}
 	return s, nil
 }
 
-// ReservedVariable reports whether an environment variable must be allowed explicitly, by name.
-// Such variables determine which program runs and which files it reads, or belong to Hizo. An
-// attacker who could set them would control the job.
+// ReservedVariable reports whether an environment variable is reserved. A pipeline may set a
+// reserved variable only if that is explicitly allowed. Reserved variables determine which program
+// runs and which files it reads, or are used by Hizo itself. An attacker who could set them would
+// control the job.
 func ReservedVariable(s string) bool {
 	switch s {
 	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",

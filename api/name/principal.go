@@ -23,7 +23,7 @@ func (p Principal) String() string { return string(p.Kind) + "/" + p.Name }
 // IsZero reports whether p is empty.
 func (p Principal) IsZero() bool { return p == Principal{} }
 
-// ParsePrincipal reads KIND/NAME.
+// ParsePrincipal parses "KIND/NAME".
 func ParsePrincipal(s string) (Principal, error) {
 	kind, rest, ok := strings.Cut(s, "/")
 	if !ok {

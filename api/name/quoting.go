@@ -8,11 +8,11 @@ import (
 	"unicode/utf8"
 )
 
-// Quoting appends a value to a buffer, escaped so that a parser of some format reads back exactly
-// that value. Its errors contain no part of the value.
+// Quoting is a function that escapes a value for one format, such as JSON, and appends the result
+// to a buffer. Its errors contain no part of the value.
 type Quoting func(out, value []byte) ([]byte, error)
 
-// Quotings maps the names that users can write in a composition to their quotings.
+// Quotings holds the escaping functions that users can select by name, as in {REFERENCE|json}.
 var Quotings = map[string]Quoting{
 	"raw":    raw,
 	"url":    percent(""),
@@ -40,7 +40,8 @@ func quotingAt(before, after string) Quoting {
 	libpq := isLibpq.MatchString(before + after)
 	switch {
 	case inAuthority.MatchString(before) && !beforeHost.MatchString(after):
-		return percent(":,[]") // the value is a list of hosts with their ports
+		// the value is in the host part of a URL, so keep the separators of a host:port list
+		return percent(":,[]")
 	case inURL.MatchString(before):
 		return Quotings["url"]
 	case isJSON.MatchString(before) && open(`"`):

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Scheme begins every reference.
+// Scheme is the prefix of every reference to a secret.
 const Scheme = "hizo://"
 
 // MaxReference limits the length of a reference, in bytes.
@@ -19,7 +19,7 @@ type Resource struct {
 
 func (r Resource) String() string { return r.Vault + "/" + r.Path }
 
-// ParseResource reads "VAULT/PATH".
+// ParseResource parses "VAULT/PATH".
 func ParseResource(s string) (Resource, error) {
 	if len(s) > MaxReference {
 		return Resource{}, &Error{What: "secret", Input: s, Reason: "is too long"}
@@ -37,8 +37,8 @@ func ParseResource(s string) (Resource, error) {
 	return Resource{Vault: vault, Path: path}, nil
 }
 
-// Reference names one field of a secret: hizo://VAULT/PATH#FIELD, or with @VERSION at the end for
-// one version.
+// Reference names one field of a secret: hizo://VAULT/PATH#FIELD. An optional @VERSION suffix
+// selects a specific version.
 type Reference struct {
 	Resource
 	Field   string
@@ -53,11 +53,11 @@ func (r Reference) String() string {
 	return s
 }
 
-// IsReference reports whether a text begins like a reference. Environment files mix references and
-// plain values. The text may still be invalid.
+// IsReference reports whether a text starts with Scheme. It distinguishes references from plain
+// values, for example in an environment file. The reference may still be invalid.
 func IsReference(s string) bool { return strings.HasPrefix(s, Scheme) }
 
-// ParseReference reads hizo://VAULT/PATH#FIELD[@VERSION].
+// ParseReference parses hizo://VAULT/PATH#FIELD[@VERSION].
 func ParseReference(s string) (Reference, error) {
 	ref, err := ParseGrant(s)
 	if ref.Field == AllFields {
@@ -79,21 +79,22 @@ func IsAllFields(s string) bool {
 	return ref.Field == AllFields
 }
 
-// ParseGrant is ParseReference for pipelines, where the field may be AllFields.
+// ParseGrant is like ParseReference, but also accepts AllFields as the field. It is for the
+// references that a pipeline declares.
 func ParseGrant(s string) (Reference, error) {
-	refuse := func(reason string) (Reference, error) {
+	reject := func(reason string) (Reference, error) {
 		return Reference{}, &Error{What: "reference", Input: s, Reason: reason}
 	}
 	rest, ok := strings.CutPrefix(s, Scheme)
 	switch {
 	case len(s) > MaxReference:
-		return refuse("is too long")
+		return reject("is too long")
 	case !ok:
-		return refuse("must be hizo://VAULT/PATH#FIELD")
+		return reject("must be hizo://VAULT/PATH#FIELD")
 	}
 	where, field, ok := strings.Cut(rest, "#")
 	if !ok {
-		return refuse("names no field: write hizo://VAULT/PATH#FIELD")
+		return reject("names no field: write hizo://VAULT/PATH#FIELD")
 	}
 	resource, err := ParseResource(where)
 	if err != nil {
@@ -109,13 +110,13 @@ func ParseGrant(s string) (Reference, error) {
 		// Accept only the canonical form, without a sign or leading zero. 0 is reserved for "no
 		// version".
 		if err != nil || ref.Version == 0 || strconv.FormatUint(ref.Version, 10) != version {
-			return refuse("has a version that is not a plain number from 1")
+			return reject("has a version that is not a plain number from 1")
 		}
 	}
 	return ref, nil
 }
 
-// LeaseScheme begins every reference to a lease.
+// LeaseScheme is the prefix of every reference to a lease.
 const LeaseScheme = "hizo-lease://"
 
 // LeaseRole names a lease role: VAULT/ROLE.
@@ -126,7 +127,7 @@ type LeaseRole struct {
 
 func (r LeaseRole) String() string { return r.Vault + "/" + r.Role }
 
-// ParseLeaseRole reads "VAULT/ROLE".
+// ParseLeaseRole parses "VAULT/ROLE".
 func ParseLeaseRole(s string) (LeaseRole, error) {
 	vault, role, ok := strings.Cut(s, "/")
 	if !ok {
@@ -142,7 +143,7 @@ func ParseLeaseRole(s string) (LeaseRole, error) {
 }
 
 // LeaseReference names the user name or the password of a lease: hizo-lease://VAULT/ROLE#username
-// or #password. All references of one run to the same role share one lease.
+// or #password. Within one run of a job, all references to the same role share one lease.
 type LeaseReference struct {
 	LeaseRole
 	Field string
@@ -160,7 +161,7 @@ func (r LeaseReference) String() string { return LeaseScheme + r.LeaseRole.Strin
 // invalid.
 func IsLeaseReference(s string) bool { return strings.HasPrefix(s, LeaseScheme) }
 
-// ParseLeaseReference reads hizo-lease://VAULT/ROLE#username or #password.
+// ParseLeaseReference parses hizo-lease://VAULT/ROLE#username or #password.
 func ParseLeaseReference(s string) (LeaseReference, error) {
 	const form = "hizo-lease://VAULT/ROLE#username or #password"
 	rest, ok := strings.CutPrefix(s, LeaseScheme)

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// ConnectScheme begins every reference to an upstream.
+// ConnectScheme is the prefix of every reference to an upstream.
 const ConnectScheme = "hizo-connect://"
 
 // MaxUpstream limits the name of an upstream within its vault, in bytes.
@@ -16,7 +16,7 @@ type Upstream struct{ Vault, Name string }
 
 func (u Upstream) String() string { return u.Vault + "/" + u.Name }
 
-// ParseUpstream reads "VAULT/NAME".
+// ParseUpstream parses "VAULT/NAME".
 func ParseUpstream(s string) (Upstream, error) {
 	vault, upstream, ok := strings.Cut(s, "/")
 	if !ok {
@@ -31,8 +31,8 @@ func ParseUpstream(s string) (Upstream, error) {
 	return Upstream{Vault: vault, Name: upstream}, nil
 }
 
-// The fields of a reference to an upstream. They describe the broker's local listener, never the
-// upstream server or its credential.
+// The fields of a reference to an upstream. They describe the local listener of the credential
+// proxy, never the upstream server or its credential.
 const (
 	ConnectURL    = "url"
 	ConnectHost   = "host"
@@ -41,7 +41,7 @@ const (
 	ConnectPass   = "pass"
 )
 
-// ConnectReference tells a job how to reach the broker of an upstream:
+// ConnectReference tells a job how to reach the credential proxy for an upstream:
 // hizo-connect://VAULT/NAME[#FIELD].
 type ConnectReference struct {
 	Upstream
@@ -57,7 +57,7 @@ func (r ConnectReference) String() string {
 // still be invalid.
 func IsConnectReference(s string) bool { return strings.HasPrefix(s, ConnectScheme) }
 
-// ParseConnectReference reads hizo-connect://VAULT/NAME[#FIELD]. The default field is ConnectURL.
+// ParseConnectReference parses hizo-connect://VAULT/NAME[#FIELD]. The default field is ConnectURL.
 func ParseConnectReference(s string) (ConnectReference, error) {
 	rest, ok := strings.CutPrefix(s, ConnectScheme)
 	where, field, named := strings.Cut(rest, "#")

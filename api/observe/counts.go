@@ -7,11 +7,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// countInterval is how long the counts that need a scan of the state are cached between scrapes.
+// countInterval is how long stateCounts are cached, so that not every scrape has to scan the state.
 const countInterval = 10 * time.Second
 
-// overdueAfter is how late a rotation or one of its steps must be to count as overdue. It exceeds
-// the delay that a leader change, a server restart or the start of a rotation window causes.
+// overdueAfter is how late a secret rotation, or one of its steps, must be to count as overdue. It
+// is long enough that normal delays, such as a leader change or a server restart, do not count.
 const overdueAfter = 15 * time.Minute
 
 // stateCounts are the metrics that need a scan of the state.
@@ -50,8 +50,8 @@ func countState(store *fsm.Store) stateCounts {
 	return c
 }
 
-// countRotations counts rotations by state, and returns the delay of the most overdue one. now is
-// cluster time in milliseconds.
+// countRotations counts rotations by state, and returns the delay of the most overdue rotation. The
+// `now` argument is cluster time in milliseconds.
 func countRotations(list []fsm.Rotation, now int64) (states map[string]int, worst time.Duration) {
 	states = map[string]int{"waiting": 0, "due": 0, "running": 0, "failing": 0, "overdue": 0, "paused": 0}
 	for i := range list {
@@ -66,7 +66,9 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 			states["paused"]++
 		case due:
 			states["due"]++
-			if r.NextRun > 0 && r.NextRun <= now { // outside a rotation window, NextRun is the start of the next window
+			// A rotation that is waiting for its time window does not count as late, because
+			// NextRun is then the start of that window.
+			if r.NextRun > 0 && r.NextRun <= now {
 				late = time.Duration(now-r.NextRun) * time.Millisecond
 			}
 		default:
@@ -74,7 +76,9 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 		}
 		if r.Tries > 0 {
 			states["failing"]++
-			if running { // waiting for the grace period to expire is not a delay
+			// A running rotation counts as late only if one of its steps is failing. Waiting for
+			// the grace period to end does not count.
+			if running {
 				late = max(late, time.Duration(now-r.Attempt.Since)*time.Millisecond)
 			}
 		}

@@ -47,7 +47,9 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 		Node: st.ID, Initialized: st.Initialized, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
-	if st.Leader.ID != "" && silent > maxLag { // the leader's silence counts as lag, because a saturated link also drops its responses
+	// If the leader has stopped responding, report that time as lag. The cause may be a saturated
+	// link, which delays both replication and these responses.
+	if st.Leader.ID != "" && silent > maxLag {
 		r.LagMS = max(late, silent).Milliseconds()
 	}
 	addReason := func(reason, format string, args ...any) {
@@ -106,8 +108,8 @@ func (s *Server) Readiness() Readiness {
 	return evaluateReadiness(node.Status(), late, silent)
 }
 
-// livenessTimeout is how long the liveness check waits to read the state. The state's lock is never
-// held for longer than it takes to apply one entry.
+// livenessTimeout is how long the liveness check waits to read the state. A healthy node needs far
+// less, because it holds the state's lock only while it applies one log entry.
 const livenessTimeout = 3 * time.Second
 
 // Health is the response of /healthz.
@@ -117,8 +119,8 @@ type Health struct {
 	Text  string `json:"text,omitempty"`
 }
 
-// healthz reports whether the process works. It ignores what a restart would not repair, such as a
-// sealed node, a lost quorum or a full disk.
+// healthz reports whether the process is working. It ignores problems that a restart would not fix,
+// such as a sealed node, a lost quorum or a full disk.
 func (s *Server) healthz(w http.ResponseWriter, req *http.Request) {
 	h := Health{Alive: true, Node: s.cfg.Node}
 	if node := s.node.Load(); node != nil && !s.stopping.Load() {

@@ -146,7 +146,8 @@ func TestOnlyReadsAndOnlyItsPaths(t *testing.T) {
 	}
 }
 
-// A node whose state hangs is not alive, and probes do not pile up on it.
+// If access to a node's state hangs, the liveness check fails. Further probes must not pile up
+// behind the hung one.
 func TestHangingStateIsNotAlive(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	node := &hanging{Node: c.Nodes[0].Node, release: make(chan struct{}), asked: make(chan struct{}, 16)}
@@ -169,7 +170,7 @@ func TestHangingStateIsNotAlive(t *testing.T) {
 	}
 }
 
-// hanging is a node whose state blocks until it is released.
+// hanging is a node whose Store method blocks until the test releases it.
 type hanging struct {
 	*cluster.Node
 	asked   chan struct{}

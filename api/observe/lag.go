@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// A node is behind if it has not applied the index that its leader had applied maxLag ago.
+// A node is behind if it has not yet applied a log entry that its leader applied at least maxLag
+// ago.
 const (
 	pollInterval = time.Second
 	maxLag       = 5 * time.Second
@@ -62,7 +63,9 @@ func (l *lagTracker) poll(ctx context.Context, node progress) {
 	l.record(begin, index, node.Applied())
 }
 
-// recordFailure starts measuring the time without a response, if no poll has succeeded yet.
+// recordFailure records a failed poll of the leader. It has an effect only on the very first poll:
+// with no earlier response to measure from, the time without a response is measured from this
+// failure.
 func (l *lagTracker) recordFailure(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -78,8 +81,9 @@ func (l *lagTracker) record(at time.Time, index, applied uint64) {
 	l.lag.Record(at, index, applied)
 }
 
-// behind returns the age of the oldest leader index that this node has not applied, and the time
-// since the leader last responded. The second value is negative until a leader has been polled.
+// behind returns two durations. The first is how long ago the leader reported the oldest index that
+// this node has not applied yet. The second is the time since the leader last responded, and is
+// negative until the first poll.
 func (l *lagTracker) behind(applied uint64) (late, silent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -29,7 +29,7 @@ func TestLag(t *testing.T) {
 	expect(120, 2*time.Second, 0)
 	at(4)
 	expect(149, 3*time.Second, time.Second)
-	expect(150, 2*time.Second, time.Second) // the index sampled at second 2 is still not applied
+	expect(150, 2*time.Second, time.Second) // the leader's index at second 2 (200) has not been applied yet
 	expect(200, 0, time.Second)
 	// The lag of a node that hangs for a long time keeps growing, even when the sample buffer is
 	// full.
@@ -47,8 +47,8 @@ type unanswered struct{ error }
 func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, u.error }
 func (unanswered) Applied() uint64                                  { return 1 }
 
-// A node that joins over a saturated link never learns the leader's index. It must not report that
-// it is caught up.
+// A node that joins over a saturated link gets no response when it asks for the leader's index. It
+// must not report that it has caught up.
 func TestLagWithoutAnyResponse(t *testing.T) {
 	now := time.Unix(1000, 0)
 	l := newLagTracker(func() time.Time { return now })

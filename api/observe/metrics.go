@@ -26,8 +26,8 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-// gatherNode gathers the metrics that were passed to Attach. It returns none while the node opens
-// or closes, so that a scrape cannot block on it.
+// gatherNode gathers the metrics that were passed to Attach. It returns none while the node is
+// starting or stopping, so that a scrape cannot block on the node.
 func (s *Server) gatherNode() ([]*dto.MetricFamily, error) {
 	node := s.node.Load()
 	if node == nil || node.metrics == nil || s.stopping.Load() {
@@ -49,8 +49,8 @@ func (l scrapeLog) Println(v ...any) {
 // collector derives gauges from a node's status and state at scrape time.
 type collector struct{ server *Server }
 
-// Describe sends nothing, which makes the collector unchecked: its set of gauges depends on whether
-// the node is open.
+// Describe sends no descriptors, which makes this an "unchecked" Prometheus collector. That is
+// necessary because the set of gauges depends on whether the node has started.
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -153,7 +153,7 @@ func (g gauges) collectStatus(st cluster.Status) {
 	g.set("hizo_disk_free_bytes", "Space available to this process on the file system of data_dir.",
 		float64(st.Disk.Free))
 	g.set("hizo_disk_total_bytes", "Size of the file system of data_dir.", float64(st.Disk.Total))
-	g.set("hizo_disk_reserve_bytes", "Free space below which this node rejects writes; 0 if there is no reserve.",
+	g.set("hizo_disk_reserve_bytes", "Free space below which this node rejects writes; 0 if no reserve is set.",
 		float64(st.Disk.Reserve))
 	g.setBool("hizo_disk_low", "1 while free space is below the reserve.", st.Disk.Low)
 }
@@ -186,7 +186,8 @@ func (g gauges) collectState(store *fsm.Store, counts stateCounts) {
 }
 
 func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
-	// read the checkpoint before the audit log's size, so that it never exceeds that size
+	// Read the checkpoint before the log size. In the other order, a new checkpoint could cover
+	// more records than the size that was read.
 	checkpoint, ok := store.LatestCheckpoint()
 	size := store.AuditSize()
 	g.set("hizo_audit_records", "Records in the audit log.", float64(size))
@@ -195,7 +196,7 @@ func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
 	g.set("hizo_checkpoint_records", "Audit records that the latest checkpoint covers.", float64(checkpoint.Size))
 	if ok {
 		g.set("hizo_checkpoint_age_seconds",
-			"Age of the latest checkpoint by this node's clock. It grows while there are no new audit records.",
+			"Age of the latest checkpoint by this node's clock. It grows while the audit log is idle.",
 			max(0, now.Sub(time.UnixMilli(checkpoint.Time)).Seconds()))
 	}
 

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Seal is the health check of the mechanism, such as an HSM, that seals a node's keys.
+// Seal is the health check of the seal device, such as an HSM, that protects a node's keys.
 type Seal interface{ Healthy(context.Context) error }
 
 // sealHealth holds the result of the seal's last health check.

@@ -40,7 +40,7 @@ const maxConnections = 128
 // Config configures a Server.
 type Config struct {
 	Listen  string
-	Node    string // name of the node
+	Node    string
 	Version string
 	Logger  *slog.Logger
 	Clock   func() time.Time // defaults to time.Now
@@ -71,7 +71,7 @@ type Server struct {
 	serving sync.WaitGroup
 }
 
-// attached is a node that has opened, with its metrics.
+// attached is the node that was passed to Attach, with its metrics.
 type attached struct {
 	Node
 	metrics prometheus.Gatherer // may be nil
@@ -117,9 +117,9 @@ func Listen(cfg Config) (*Server, error) {
 // Addr returns the address of the listener.
 func (s *Server) Addr() string { return s.addr.String() }
 
-// Attach starts observing a node that has opened. Call it once. The seal's health is checked every
-// 10 s, and the given metrics are added to /metrics until Stopping is called. The seal and the
-// metrics may be nil.
+// Attach starts observing a node that has finished starting. Call it once. The seal device's health
+// is checked every 10 s, and the given metrics are added to /metrics until Stopping is called. The
+// `seal` and `metrics` arguments may be nil.
 func (s *Server) Attach(node Node, seal Seal, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)

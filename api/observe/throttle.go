@@ -9,8 +9,9 @@ import (
 )
 
 // throttle charges each request to the CPU budget of the client's network. Requests over budget
-// wait in one queue, which gets 5% of a CPU core. No request is rejected, because a liveness probe
-// may share its address with an attacker, and a failed probe restarts the node.
+// wait in a shared queue, which is served at a rate that uses 5% of a CPU core. No request is
+// rejected, because a liveness probe may share its address with an attacker, and a failed probe
+// restarts the node.
 func throttle(budget *limit.Budget, cost time.Duration, next http.Handler) http.Handler {
 	turns := time.Tick(20 * cost)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -19,7 +20,7 @@ func throttle(budget *limit.Budget, cost time.Duration, next http.Handler) http.
 			select {
 			case <-turns:
 			case <-r.Context().Done():
-				panic(http.ErrAbortHandler) // abort, or net/http would respond with status 200
+				panic(http.ErrAbortHandler) // a plain return would make net/http respond with status 200
 			}
 		}
 		next.ServeHTTP(w, r)

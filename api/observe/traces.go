@@ -38,9 +38,10 @@ type TracesConfig struct {
 // Traces exports spans to a collector in background batches. A slow or unreachable collector never
 // delays a request: up to 2048 spans are queued, and further ones are dropped.
 //
-// A span has the method, the step, the duration and the status code, but neither caller nor
-// resource. Sampling depends only on the trace ID. A client's sampled flag is ignored, because any
-// client could otherwise add load.
+// A span records the method, the processing step, the duration and the status code. It does not
+// name the caller or the resource. Sampling depends only on the trace ID. The sampled flag in a
+// client's traceparent header is ignored, because any client could otherwise force spans to be
+// exported.
 type Traces struct {
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
@@ -84,8 +85,8 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 		return nil, fmt.Errorf("observe.traces: %w", err)
 	}
 	if cfg.Logger != nil {
-		// The SDK has one error handler per process. The default one prints the collector's error
-		// messages.
+		// Replace the SDK's process-wide error handler. The default one would print error messages
+		// that come from the collector.
 		otel.SetErrorHandler(&exportErrorHandler{log: cfg.Logger.With("component", "observe")})
 	}
 	provider := sdk.NewTracerProvider(
@@ -118,14 +119,15 @@ func (t *Traces) Begin(ctx context.Context, name, parent string) (context.Contex
 			switch code {
 			case codes.Unknown, codes.DeadlineExceeded, codes.Unimplemented, codes.Internal, codes.Unavailable,
 				codes.DataLoss:
-				span.SetStatus(otelcodes.Error, code.String()) // the codes that OpenTelemetry treats as server errors
+				// OpenTelemetry treats only the gRPC codes above as server errors
+				span.SetStatus(otelcodes.Error, code.String())
 			}
 		}
 		span.End()
 	}
 }
 
-// Close exports the queued spans, until ctx is done.
+// Close exports the queued spans. It gives up when ctx is done.
 func (t *Traces) Close(ctx context.Context) error { return t.provider.Shutdown(ctx) }
 
 // exportErrorHandler logs failed exports at most once a minute, without the collector's error

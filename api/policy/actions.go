@@ -6,9 +6,9 @@ import "slices"
 // Hizo::Action::"reveal".
 type Action string
 
-// Actions on secrets. Custom policies apply to these. Administrative actions are governed by the
-// shipped (built-in) policies alone, so no custom policy can lock out SecurityEngineers or let
-// others manage the cluster.
+// Actions on secrets. Custom policies apply to these actions. Administrative actions, in contrast,
+// are governed only by the shipped (built-in) policies. A custom policy therefore cannot lock out
+// SecurityEngineers or let others manage the cluster.
 const (
 	Reveal   Action = "reveal"   // return a Secret's plaintext to the caller
 	Inject   Action = "inject"   // deliver a Secret's value, encrypted to a job's ephemeral key
@@ -22,11 +22,13 @@ const (
 )
 
 // Actions on watches and consumers. Custom policies apply to these actions too. If no policy
-// mentions Watch or Consume, the decision for Inject is used: a workload that gets a value may
-// learn of new versions, and may report which version it uses.
+// mentions Watch or Consume, the decision for Inject is used. A workload that may get a value may
+// therefore also watch for new versions, and report which version it uses.
 const (
-	Watch        Action = "watch"         // resource: a Secret, a Vault, or the caller when it watches its pipeline
-	Consume      Action = "consume"       // resource: a Secret, or the caller when it unregisters its consumer
+	// resource: a Secret or a Vault; to watch its own pipeline, the caller names itself
+	Watch Action = "watch"
+	// resource: a Secret; to unregister its own consumer, the caller names itself
+	Consume      Action = "consume"
 	ConsumerList Action = "consumer.list" // resource: a Vault
 )
 
@@ -62,15 +64,15 @@ const (
 	PasskeyRevoke Action = "passkey.revoke"
 )
 
-// Actions of the overview. Their resource is the System. Everyone is allowed to perform them, but
-// the caller's other permissions determine the response.
+// Actions of the overview service. Their resource is the System. Everyone may perform these
+// actions, but the response includes only what the caller has permission to see.
 const (
-	Now  Action = "now"
-	Find Action = "find"
+	Status Action = "status"
+	Search Action = "search"
 )
 
-// Actions on policies. Their resource is the System, except that PolicyExplain's is the principal
-// whose access is explained.
+// Actions on policies. Their resource is the System. For PolicyExplain, however, it is the
+// principal whose access is explained.
 const (
 	PolicyPut     Action = "policy.put"
 	PolicyList    Action = "policy.list"
@@ -87,8 +89,8 @@ const (
 	AuditVerify Action = "audit.verify" // read checkpoints and consistency proofs
 )
 
-// Actions on the cluster. Their resource is the System or a Node. Unsealing has no action, because
-// a valid Shamir share authorizes it.
+// Actions on the cluster. Their resource is the System or a Node. There is no action for unsealing,
+// because possession of a valid Shamir share is the authorization.
 const (
 	ClusterStatus     Action = "cluster.status"
 	ClusterMembers    Action = "cluster.members"
@@ -97,7 +99,7 @@ const (
 	ClusterApprove    Action = "cluster.approve"
 	ClusterRemove     Action = "cluster.remove"
 	ClusterQuarantine Action = "cluster.quarantine"
-	ClusterLift       Action = "cluster.lift" // end a node's quarantine
+	ClusterLift       Action = "cluster.lift" // release a node from quarantine
 	ClusterSeal       Action = "cluster.seal"
 	ClusterPromote    Action = "cluster.promote"
 	ClusterDemote     Action = "cluster.demote"
@@ -106,43 +108,49 @@ const (
 	ClusterConfigure  Action = "cluster.configure" // change the membership settings
 )
 
-// Actions on pipelines. Their resource is the Pipeline, except that PipelineList's is the System.
+// Actions on pipelines. Their resource is the Pipeline. For PipelineList, however, it is the
+// System.
 const (
-	PipelineCreate     Action = "pipeline.create"
-	PipelineList       Action = "pipeline.list"
-	PipelineShow       Action = "pipeline.show"
-	PipelineGrant      Action = "pipeline.grant" // change a pipeline's identities and references, or add variables
-	PipelineSet        Action = "pipeline.set"   // set encrypted values of already confirmed variables
-	PipelineDelete     Action = "pipeline.delete"
-	PipelineKey        Action = "pipeline.key" // read the pipeline's public key
-	PipelineRotateKey  Action = "pipeline.rotate-key"
-	PipelineRevokeSeal Action = "pipeline.revoke-seal"
-	PipelineReseal     Action = "pipeline.reseal"
+	PipelineCreate Action = "pipeline.create"
+	PipelineList   Action = "pipeline.list"
+	PipelineShow   Action = "pipeline.show"
+	// change who runs a pipeline or which secrets it references, or add variables
+	PipelineGrant Action = "pipeline.grant"
+	// PipelineSet sets the encrypted value of a variable that a SecurityEngineer has already added.
+	PipelineSet             Action = "pipeline.set"
+	PipelineDelete          Action = "pipeline.delete"
+	PipelineKey             Action = "pipeline.key" // read the pipeline's public key
+	PipelineRotateKey       Action = "pipeline.rotate-key"
+	PipelineRevokeEncrypted Action = "pipeline.revoke-encrypted"
+	PipelineReencrypt       Action = "pipeline.reencrypt"
 )
 
-// Actions on leases. Custom policies apply only to Lease.
+// Actions on leases. Of these, custom policies apply only to the Lease action.
 const (
-	Lease           Action = "lease"           // obtain and renew a lease; resource: the LeaseRole
-	LeaseRolePut    Action = "lease.role.put"  // resource: the LeaseRole
-	LeaseRoleList   Action = "lease.role.list" // resource: the System, or the LeaseRole to show
+	Lease        Action = "lease"          // obtain and renew a lease; resource: the LeaseRole
+	LeaseRolePut Action = "lease.role.put" // resource: the LeaseRole
+	// resource: the System to list all roles, or a LeaseRole to show that role
+	LeaseRoleList   Action = "lease.role.list"
 	LeaseRoleDelete Action = "lease.role.delete"
-	LeaseList       Action = "lease.list"   // resource: the System or the owner; anyone can list their own leases
-	LeaseRevoke     Action = "lease.revoke" // resource: the System or the owner; anyone can revoke their own leases
-	LeaseDeadList   Action = "lease.dead.list"
-	LeaseDeadRetry  Action = "lease.dead.retry"
-	LeaseDeadClear  Action = "lease.dead.clear"
+	// resource: the System or the lease's owner; anyone can list their own leases
+	LeaseList Action = "lease.list"
+	// resource: the System or the lease's owner; anyone can revoke their own leases
+	LeaseRevoke      Action = "lease.revoke"
+	LeaseFailedList  Action = "lease.failed.list"
+	LeaseFailedRetry Action = "lease.failed.retry"
+	LeaseFailedClear Action = "lease.failed.clear"
 )
 
-// leaseActions returns the lease actions that only the shipped policies govern.
+// leaseActions returns the lease actions to which only the built-in policies apply.
 func leaseActions() []Action {
 	return []Action{
-		LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke, LeaseDeadList, LeaseDeadRetry,
-		LeaseDeadClear,
+		LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke, LeaseFailedList, LeaseFailedRetry,
+		LeaseFailedClear,
 	}
 }
 
-// Actions on rotations. Their resource is the Secret, except that RotationList's is the System or a
-// Vault.
+// Actions on rotations. Their resource is the Secret. For RotationList, however, it is the System
+// or a Vault.
 const (
 	RotationSet    Action = "rotation.set"
 	RotationUse    Action = "rotation.use" // use a Secret as the admin credential of a rotation
@@ -157,31 +165,31 @@ func rotationActions() []Action {
 	return []Action{RotationSet, RotationUse, RotationList, RotationShow, RotationRun, RotationPause, RotationDelete}
 }
 
-// Actions on the cluster's own keys. Their resource is the System, except that VaultRotateKey's is
-// the Vault.
+// Actions on the cluster's own keys. Their resource is the System. For VaultRotateKey, however, it
+// is the Vault.
 const (
 	VaultRotateKey Action = "vault.rotate-key"
 	KeysRotate     Action = "keys.rotate"
 	KeysSchedule   Action = "keys.schedule"
 	KeysList       Action = "keys.list"
-	KeysConfirm    Action = "keys.confirm"   // fetch and confirm the key holders' new Shamir share files
-	KeysOperators  Action = "keys.operators" // change the key holders or the Shamir threshold
+	KeysConfirm    Action = "keys.confirm" // fetch and confirm the key holders' new Shamir share files
+	KeysHolders    Action = "keys.holders" // change the key holders or the Shamir threshold
 )
 
 // keyActions returns the actions on the cluster's own keys.
 func keyActions() []Action {
-	return []Action{VaultRotateKey, KeysRotate, KeysSchedule, KeysList, KeysConfirm, KeysOperators}
+	return []Action{VaultRotateKey, KeysRotate, KeysSchedule, KeysList, KeysConfirm, KeysHolders}
 }
 
-// Actions on backups. Their resource is the System. Verifying and restoring have no action, because
-// they require the key holders' Shamir shares to decrypt the backup.
+// Actions on backups. Their resource is the System. There are no actions for verifying or restoring
+// a backup. Both are authorized by possession of the Shamir shares that decrypt it.
 const (
 	BackupCreate Action = "backup.create"
 	BackupList   Action = "backup.list"
 )
 
-// IDTokenPublish is the action of reporting that the ID token keys are published. Its resource is
-// the System.
+// IDTokenPublish is the action of telling the cluster that the public keys for its ID tokens have
+// been published. Its resource is the System.
 const IDTokenPublish Action = "id-token.publish"
 
 // AuditReleases is the action of querying the audit log for who received which value. Its resource
@@ -204,7 +212,7 @@ const (
 func Actions() []Action {
 	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(),
 		[]Action{
-			Now, Find, VaultCreate, VaultList,
+			Status, Search, VaultCreate, VaultList,
 			UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
 			WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
 			TokenRevoke, TokenRenew, WhoAmI,
@@ -218,7 +226,7 @@ func Actions() []Action {
 			BackupCreate, BackupList, IDTokenPublish,
 			SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
 			PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
-			PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
+			PipelineKey, PipelineRotateKey, PipelineRevokeEncrypted, PipelineReencrypt,
 			AuditReleases,
 		})
 }
@@ -234,8 +242,8 @@ func secretActions() []Action {
 	}
 }
 
-// grantableActions returns the actions that a custom policy can permit beyond what the shipped
-// policies permit.
+// grantableActions returns the actions for which a custom policy can grant permissions in addition
+// to those of the built-in policies.
 func grantableActions() []Action {
 	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList, Connect}
 }

@@ -1,10 +1,10 @@
-// Package policy implements access control with Cedar policies. Shipped policies are part of the
-// program, and SecurityEngineers add custom ones.
+// Package policy implements access control with Cedar policies. The "shipped" policies are built
+// into the program, and SecurityEngineers add custom policies.
 //
 // The two kinds have different powers. Custom policies apply only to actions on secrets. The
 // shipped policies alone decide who manages vaults, identities, the audit log and the cluster. They
-// also forbid some actions on secrets, which no custom policy can permit: only SecurityEngineers
-// can reveal values, and a user can inject values only by running a pipeline.
+// also impose restrictions on secrets that no custom policy can lift: only SecurityEngineers can
+// reveal values, and a user can inject values only by running a pipeline.
 //
 // A Set is immutable and safe for concurrent use. Decide uses no clock and no state, so it is
 // deterministic.
@@ -29,13 +29,13 @@ import (
 // Limits on custom policies.
 const (
 	MaxText       = 16 << 10 // size of one policy's text, in bytes
-	MaxStatements = 64       // permit and forbid statements in one policy
-	MaxPolicies   = 512      // policies in a set
+	MaxStatements = 64       // number of permit and forbid statements in one policy
+	MaxPolicies   = 512      // number of policies in a Set
 	maxNesting    = 64       // nesting depth of brackets, unary operators and if expressions
 )
 
-// ShippedPrefix is the prefix of the IDs of shipped policies. It cannot collide with a custom
-// policy, whose name can't contain a slash.
+// ShippedPrefix is the prefix of the IDs of shipped (built-in) policies. These IDs cannot collide
+// with the names of custom policies, which can't contain a slash.
 const ShippedPrefix = "shipped/"
 
 var (
@@ -53,7 +53,8 @@ type Source struct {
 
 // Set is a compiled policy set.
 type Set struct {
-	// rules that can match each action: shipped rules first, then by ID
+	// byAction lists the rules that can match each action. Built-in rules come first, followed by
+	// custom rules sorted by ID.
 	byAction map[Action][]*rule
 }
 
@@ -61,24 +62,29 @@ type Set struct {
 type rule struct {
 	id      string
 	shipped bool
-	reason  string // explanation of the denial; set only for a shipped forbid rule
+	reason  string // explanation of the denial; set only for a built-in forbid rule
 	policy  *cedar.Policy
 	tree    *ast.Policy
 
-	forbid      bool
-	readsFacts  bool // the rule reads the request's context
-	varies      bool // the rule reads context other than "granted", so equal requests may get different results
+	forbid     bool
+	readsFacts bool // the rule reads the request's context
+	// varies is true if the rule reads a context field other than "granted", such as the time. The
+	// result of such a rule can't be cached.
+	varies      bool
 	readsTime   bool // the rule reads the time, or the context as a whole
 	readsFields bool // the rule reads entity attributes
 
-	// least and most matching variants of a context-dependent rule; see rule.assuming
+	// bounds returns two variants of a rule that depends on the request context. The narrow variant
+	// matches only if the rule matches in every context. The wide variant matches if the rule might
+	// match in some context. See rule.assuming.
 	bounds func() (narrow, wide *rule)
 }
 
 //go:embed shipped
 var shippedFiles embed.FS
 
-// shippedRules are parsed once, because they are part of the program.
+// shippedRules returns the built-in rules. They are embedded in the program, so they are parsed
+// only once.
 var shippedRules = sync.OnceValue(func() []*rule {
 	var rules []*rule
 	for _, file := range []string{"shipped/forbid.cedar", "shipped/permit.cedar"} {
@@ -110,9 +116,10 @@ func Shipped() []Source {
 	return out
 }
 
-// Compile builds a Set from the shipped policies and the given custom policies. It does not apply
-// the checks of Validate, which may have changed since a policy was stored. It returns an error if
-// a policy does not parse. The caller must then deny everything that depends on policies.
+// Compile builds a Set from the shipped policies and the given custom policies. It does not repeat
+// the checks of Validate, because those checks may have changed since a policy was stored. It
+// returns an error if a policy does not parse. The caller must then deny every request that depends
+// on policies.
 func Compile(sources []Source) (*Set, error) {
 	if len(sources) > MaxPolicies {
 		return nil, ErrTooMany
@@ -160,7 +167,8 @@ func PolicyOf(statement string) string {
 	return name
 }
 
-// statementID names a statement: the name of its policy, with "#2" for the second statement.
+// statementID returns the ID of a statement. That is the name of its policy if the policy has only
+// one statement. Otherwise a number is appended, such as "#2" for the second statement.
 func statementID(policy string, n, of int) string {
 	if of == 1 {
 		return policy
@@ -220,7 +228,7 @@ func (s *Set) add(r *rule, actions []Action) {
 		case ast.ScopeTypeEq:
 			may = scope.Entity == uid
 		case ast.ScopeTypeIn:
-			may = scope.Entity == uid // the schema has no action groups
+			may = scope.Entity == uid // "in" means equality here, because the schema has no action groups
 		case ast.ScopeTypeInSet:
 			may = slices.Contains(scope.Entities, uid)
 		default:

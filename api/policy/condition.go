@@ -17,9 +17,9 @@ import (
 // MaxCondition bounds the text of a condition in bytes.
 const MaxCondition = 4 << 10
 
-// Condition is a Cedar expression in a binding, which the claims of a login must satisfy. It can
-// read only context.claims, because the gate reevaluates it each time the login's token is used,
-// and by then only the claims are still known.
+// Condition is a Cedar expression that the JWT claims of a login must satisfy for a binding to
+// apply. It is evaluated again each time the resulting token is used. The token stores the claims
+// but no other context of the login, so a condition can read only context.claims. For example:
 //
 //	context.claims.hasTag("ref") && context.claims.getTag("ref") like "refs/tags/v*"
 type Condition struct {
@@ -107,7 +107,7 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 		return true
 	})
 	if problem == "" && len(c.claims) == 0 {
-		problem = "asks for no claim, so it holds for everybody or nobody"
+		problem = "asks for no claim, so it holds for all tokens or for none"
 	}
 	return c, problem, nil
 }
@@ -126,10 +126,11 @@ func ownLines(err error) error {
 // Claims returns the names of the claims that the condition reads.
 func (c *Condition) Claims() []string { return c.claims }
 
-// Demands reports whether the condition requires some claim to have a value that the callback
-// accepts. For ==, the callback's text is the value followed by a newline. For the like operator,
-// it is the Cedar pattern. Merely mentioning a claim, or requiring it to differ from a value, does
-// not count.
+// Demands reports whether the condition can be true only if some claim has a particular value.
+// Merely mentioning a claim, or requiring it to differ from a value, does not count. The callback
+// decides which comparisons qualify. It receives the claim's name and the text that the claim is
+// compared with. For ==, that text is the value followed by a newline. For the `like` operator, it
+// is the Cedar pattern.
 func (c *Condition) Demands(says func(claim, text string) bool) bool {
 	return demands((*ast.Policy)(c.policy.AST()).Conditions[0].Body, says)
 }
@@ -160,7 +161,8 @@ func demands(n ast.IsNode, says func(claim, text string) bool) bool {
 	return false
 }
 
-// claimOf returns the claim that an expression reads, such as context.claims.getTag("ref"), or "".
+// claimOf returns the name of the claim that an expression reads, such as "ref" for
+// context.claims.getTag("ref"). It returns "" for any other kind of expression.
 func claimOf(n ast.IsNode) string {
 	if get, ok := n.(ast.NodeTypeGetTag); ok {
 		return textOf(get.Right)

@@ -33,7 +33,7 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-func TestConditionsThatAreRefused(t *testing.T) {
+func TestConditionsThatAreRejected(t *testing.T) {
 	for text, says := range map[string]string{
 		`true`: "no claim",
 		`context.claims.hasTag("a") }; permit (principal, action, resource) when { true`: "one expression",

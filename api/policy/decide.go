@@ -45,7 +45,7 @@ func (s *Set) Decide(r Request) Decision {
 	return d
 }
 
-// bare returns a Set that has only the shipped policies.
+// bare returns a Set that has only the built-in policies.
 var bare = sync.OnceValue(func() *Set {
 	set, err := Compile(nil)
 	if err != nil {
@@ -54,15 +54,15 @@ var bare = sync.OnceValue(func() *Set {
 	return set
 })
 
-// NeedsNoPermission reports whether the shipped policies allow a request even if the principal has
-// no role and no pipeline grant.
+// NeedsNoPermission reports whether the built-in policies would allow a request even if the
+// principal had no roles and ran no pipeline.
 func NeedsNoPermission(r Request) bool {
 	r.Roles, r.Granted = nil, false
 	return bare().Decide(r).Allowed
 }
 
-// ruleList gives Cedar the rules in a fixed order, so decisions list their policies in the same
-// order everywhere.
+// ruleList passes rules to Cedar in a fixed order, so that every node lists the policies of a
+// decision in the same order.
 type ruleList []*rule
 
 func (rules ruleList) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
@@ -77,16 +77,19 @@ func (rules ruleList) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
 
 func (rules ruleList) find(id cedar.PolicyID) *rule {
 	i := slices.IndexFunc(rules, func(r *rule) bool { return r.id == string(id) })
-	return rules[i] // Cedar returns only IDs that it was given
+	return rules[i] // the rule always exists, because Cedar returns only IDs from this list
 }
 
-// evaluation holds what policies can read of a request: the principal with its roles as parents,
-// the resource with its vault as parent, and the context.
+// evaluation holds the parts of a request that policies can read: the principal, the resource and
+// the context. In Cedar's entity hierarchy, the principal's parents are its roles, and the
+// resource's parent is its vault.
 type evaluation struct {
 	request   Request
 	principal types.EntityUID
 	roles     []string
-	fields    bool // some policy reads entity attributes, which are expensive to build
+	// true if some policy reads entity attributes; building them is expensive, so it is skipped
+	// otherwise
+	fields bool
 
 	actor  *types.Entity // principal entity, built on first use
 	object *types.Entity // resource entity, built on first use
@@ -100,9 +103,9 @@ func newEvaluation(r Request) *evaluation {
 	return w
 }
 
-// mayMatch returns false if the scope of a rule certainly does not match. That only saves time,
-// because Cedar checks the scope again. Entities have at most one level of parents, so comparing
-// with them is enough.
+// mayMatch returns false if the scope of a rule certainly does not match the request. This is only
+// an optimization, because Cedar checks the scope again. Checking an entity and its direct parents
+// is enough, because the hierarchy has only one level.
 func (w *evaluation) mayMatch(r *rule) bool {
 	if !w.mayMatchPrincipal(r) {
 		return false
@@ -246,8 +249,8 @@ func (w *evaluation) facts() types.Record {
 	return types.NewRecord(facts)
 }
 
-// roleSets has the parents of a user for each combination of roles. The index is a bit mask in the
-// order of Roles.
+// roleSets returns the Cedar parents of a user for every combination of roles. The slice is indexed
+// by a bit mask, in which bit i stands for Roles()[i].
 var roleSets = sync.OnceValue(func() []types.EntityUIDSet {
 	sets := make([]types.EntityUIDSet, 1<<len(Roles()))
 	for mask := range sets {

@@ -12,10 +12,10 @@ import (
 // maxExamples limits the number of paths that one call to AllowsSomeSecret evaluates.
 const maxExamples = 64
 
-// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault,
-// existing or not. It ignores the request's resource, and tries the paths that the principal's
-// policies mention. It has no false positives. It can have false negatives if a path must match
-// several patterns at once, or if there are more than maxExamples paths.
+// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault, whether
+// or not a secret exists there. It ignores the request's resource, and instead tries the paths that
+// the principal's policies mention. A true result is always correct. A false result can be wrong if
+// a path must match several patterns at once, or if there are more than maxExamples paths to try.
 func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	w, tried := newEvaluation(r), map[string]bool{}
 	for _, one := range s.byAction[r.Action] {
@@ -37,8 +37,8 @@ func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	return false
 }
 
-// examples returns candidate paths that the rule may cover in a vault: its secrets, its string
-// literals, a match for each of its patterns, and one arbitrary path.
+// examples returns sample paths in a vault that the rule may match: the secrets that the rule
+// names, its string literals, one match for each of its patterns, and one arbitrary path.
 func (r *rule) examples(vault string) []string {
 	const anyName = "any-secret"
 	paths := []string{anyName}

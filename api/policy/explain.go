@@ -27,7 +27,7 @@ type Verdict struct {
 	ID     string
 	Forbid bool
 	Result Result
-	Detail string // why the evaluation failed, or why a shipped policy forbids the request
+	Detail string // why the evaluation failed, or why a built-in policy forbids the request
 }
 
 // Explanation is a Decision with its reasons.
@@ -89,10 +89,10 @@ func (w *evaluation) inScope(r *rule) bool {
 func (s *Set) missing(r Request, e Explanation) []string {
 	var out []string
 	if principalUID(r.Principal).Type == "" {
-		return []string{"nobody is logged in"}
+		return []string{"the caller is unauthenticated"}
 	}
 	if !IsAction(r.Action) {
-		return []string{fmt.Sprintf("there is no action %q", string(r.Action))}
+		return []string{fmt.Sprintf("unknown action %q", string(r.Action))}
 	}
 	shipped := false
 	for _, v := range e.Verdicts {
@@ -110,11 +110,15 @@ func (s *Set) missing(r Request, e Explanation) []string {
 		out = append(out, line)
 	}
 	if shipped {
-		return out // no permit overrides a shipped forbid, whose reason already says who is allowed
+		// no policy can override a built-in forbid rule, and the rule's own message says who is
+		// allowed
+		return out
 	}
 	for _, v := range e.Verdicts {
 		switch {
-		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot: // skipped, because the hint function explains these cases better
+		// Add no message for these statements. Other messages explain them better (see the hint
+		// function).
+		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot:
 		case v.Result == ConditionNot:
 			out = append(out, fmt.Sprintf("permit %s is about this, but its condition does not hold", v.ID))
 		case v.Result == Failed:
@@ -128,9 +132,10 @@ func (s *Set) missing(r Request, e Explanation) []string {
 	return out
 }
 
-// hint describes what would permit a request that no shipped policy forbids. Such a request has a
-// grantable action: for all other actions, the shipped policies forbid everyone whom they do not
-// permit. TestMatrix checks all actions.
+// hint describes how to get permission for a denied request. It is called only if no built-in
+// policy forbids the request. The action is then one of grantableActions, because for every other
+// action the built-in policies explicitly forbid whatever they do not permit. TestMatrix verifies
+// that.
 func hint(r Request) string {
 	switch r.Principal.Kind {
 	case name.KindWorkload:

@@ -39,7 +39,7 @@ func resourceOf(a Action) Resource {
 		Watch, Consume:
 		return Secret("ml", "db/password")
 	case Open, PipelineCreate, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete, PipelineKey, PipelineRotateKey,
-		PipelineRevokeSeal, PipelineReseal:
+		PipelineRevokeEncrypted, PipelineReencrypt:
 		return Pipeline("ml", "train")
 	case Lease, LeaseRolePut, LeaseRoleDelete:
 		return LeaseRole("ml", "db")
@@ -100,13 +100,13 @@ func TestMatrix(t *testing.T) {
 	b.WriteString("# 'own' is an action on oneself where it differs from the action on another.\n")
 	for _, table := range tables {
 		set := compile(t, table.sources...)
-		fmt.Fprintf(&b, "\n## %s\n\n%-20s", table.title, "")
+		fmt.Fprintf(&b, "\n## %s\n\n%-25s", table.title, "")
 		for _, w := range who {
 			fmt.Fprintf(&b, " %-15s", w.column)
 		}
 		b.WriteString("\n")
 		for _, action := range Actions() {
-			fmt.Fprintf(&b, "%-20s", action)
+			fmt.Fprintf(&b, "%-25s", action)
 			for _, w := range who {
 				r := Request{
 					Principal: w.principal, Roles: w.roles, Action: action, Resource: resourceOf(action),
@@ -130,8 +130,9 @@ func TestMatrix(t *testing.T) {
 						PasskeyEnroll, PasskeyList, PasskeyRevoke:
 						cell = "own"
 					default:
-						// Here the resource is the principal itself, so policies about secrets and
-						// vaults need not match.
+						// These actions may give a different result when the resource is the
+						// principal itself, because policies about secrets and vaults do not match
+						// that resource.
 						if action != List && action != Inject && action != Versions && action != Open &&
 							action != Lease && action != Connect && action != ConsumerList {
 							t.Errorf("%s by %s differs on oneself", action, w.column)
@@ -213,9 +214,9 @@ func TestCustomPoliciesNeverWiden(t *testing.T) {
 	}
 }
 
-// TestShippedForbidsStandAlone checks that the shipped policies forbid whatever they do not permit,
-// except for grantable actions. A permit that slipped past validation would therefore grant
-// nothing.
+// TestShippedForbidsStandAlone checks that the built-in policies explicitly forbid everything that
+// they do not permit, except for the actions that custom policies may grant. So even a custom
+// permit that slipped past validation would grant nothing more.
 func TestShippedForbidsStandAlone(t *testing.T) {
 	set := compile(t)
 	for _, action := range Actions() {
@@ -238,8 +239,8 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 	}
 }
 
-// TestCustomForbidsLockNobodyOut checks that the author of a bad policy can still delete it.
-func TestCustomForbidsLockNobodyOut(t *testing.T) {
+// TestCustomForbidsCannotLockUsersOut checks that the author of a bad policy can still delete it.
+func TestCustomForbidsCannotLockUsersOut(t *testing.T) {
 	bare := compile(t)
 	locked := compile(t, Source{
 		"lock", `forbid(principal, action, resource);`,

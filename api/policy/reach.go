@@ -9,8 +9,8 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
 )
 
-// Reach is the result for a request whose time, address, login method and claims are unknown. The
-// lists hold statement ids.
+// Reach lists the statements that can match a request whose time, address, login method and claims
+// are unknown. The lists hold statement IDs.
 type Reach struct {
 	Permits      []string // permit statements that match regardless of the unknown context
 	MaybePermits []string // permit statements that may match, depending on the unknown context
@@ -22,8 +22,8 @@ type Reach struct {
 // denies the request in every context.
 func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+len(r.MaybePermits) > 0 }
 
-// Reach evaluates a request for all possible logins of its principal. It ignores Time, Addr, Method
-// and Claims.
+// Reach evaluates a request without assuming when, from where or how its principal logged in. It
+// ignores the request's Time, Addr, Method and Claims.
 func (s *Set) Reach(r Request) (out Reach) {
 	w := newEvaluation(r)
 	for _, one := range s.byAction[r.Action] {
@@ -56,8 +56,9 @@ func (s *Set) Reach(r Request) (out Reach) {
 	return out
 }
 
-// assuming returns a copy of the rule with every test of the unknown context replaced by a
-// constant. If match is true, the constants favor a match; otherwise they prevent one.
+// assuming returns a copy of the rule in which every test of the unknown context (time, address,
+// login method, claims) is replaced by a constant. If the match argument is true, the constants are
+// chosen so that the rule matches if possible. Otherwise they are chosen so that it does not.
 func (r *rule) assuming(match bool) *rule {
 	tree := *r.tree
 	tree.Conditions = slices.Clone(tree.Conditions)
@@ -67,8 +68,9 @@ func (r *rule) assuming(match bool) *rule {
 	return &rule{id: r.id, forbid: r.forbid, policy: cedar.NewPolicyFromAST((*cedarast.Policy)(&tree))}
 }
 
-// assume replaces the operands of &&, || and ! that read the unknown context with constants, so
-// that the expression evaluates to the wanted value if possible.
+// assume rewrites an expression so that it evaluates to the wanted value if possible. It does so by
+// substituting a constant for each operand of &&, || or ! that reads the unknown context (time,
+// address, login method, claims).
 func assume(node ast.IsNode, want bool) ast.IsNode {
 	switch n := node.(type) {
 	case ast.NodeTypeAnd:

@@ -31,7 +31,8 @@ type Resource struct {
 	vault string // vault of a secret, a pipeline or a lease role
 	path  string // path of a secret, or name of a pipeline or a lease role
 
-	secret, leaseRole string // secret and lease role of an upstream; see Releasing
+	// for an upstream, the secret and the lease role that supply its credential; see Releasing
+	secret, leaseRole string
 }
 
 // System returns the resource for the cluster as a whole.
@@ -83,7 +84,7 @@ func (r Resource) String() string { return r.uid.String() }
 // Request is an authorization request. Its names must be canonical (see package name).
 type Request struct {
 	Principal name.Principal
-	Roles     []string // roles of the principal; ignored if CanHold is false for its kind
+	Roles     []string // ignored if this kind of principal cannot have roles (see CanHold)
 	Action    Action
 	Resource  Resource
 
@@ -95,7 +96,8 @@ type Request struct {
 
 	// Granted is true if the principal runs a pipeline that grants the action.
 	Granted bool
-	// Confirmed is true if the request will be carried out only with a passkey signature.
+	// Confirmed is true if the request will be carried out only after the user has confirmed it
+	// with a passkey.
 	Confirmed bool
 }
 
@@ -109,9 +111,9 @@ type Decision struct {
 	// Errors are the evaluation errors of policies. A failed forbid denies the request. A failed
 	// permit does not match.
 	Errors []string
-	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted
-	// and the policies. Then no policy has read the time, the address, the method of login, the
-	// claims or Confirmed.
+	// Cacheable is true if the decision depends only on the principal, roles, action, resource,
+	// Request.Granted and the policies. That is the case if no policy has read the time, address,
+	// login method, claims or Request.Confirmed.
 	Cacheable bool
 	// ReadsTime is true if the same request may get another decision at another time.
 	ReadsTime bool

@@ -24,9 +24,9 @@ func IsRole(role string) bool { return slices.Contains(Roles(), role) }
 // SecurityEngineer role would let them reveal values.
 func CanHold(kind name.Kind) bool { return kind == name.KindUser }
 
-// CanGrant reports whether a caller with the given roles is allowed to grant and revoke a role.
-// Only SecurityEngineers are. Protecting the last SecurityEngineer is left to the state machine,
-// which alone can order concurrent revocations.
+// CanGrant reports whether a caller with the given roles may grant and revoke a role. Only
+// SecurityEngineers may. It does not check whether the last SecurityEngineer would lose that role.
+// That check is in the state machine, which applies concurrent revocations one at a time.
 func CanGrant(granter []string, role string) bool {
 	return IsRole(role) && slices.Contains(granter, SecurityEngineer)
 }

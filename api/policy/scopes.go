@@ -14,8 +14,9 @@ type Scopes struct {
 	Secrets []name.Resource
 }
 
-// Scopes returns the secrets on which custom policies may permit the request's action to its
-// principal. It ignores conditions and forbid statements, so each secret still needs a decision.
+// Scopes returns the secrets on which custom policies might allow the request's principal to
+// perform the request's action. It ignores conditions and forbid statements, so the caller must
+// still call Decide for each secret.
 func (s *Set) Scopes(r Request) (out Scopes) {
 	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {
@@ -33,8 +34,8 @@ func (s *Set) Scopes(r Request) (out Scopes) {
 	return out
 }
 
-// resourceScope returns the entity to which the rule's scope limits the resource. It reports false
-// if the scope names none.
+// resourceScope returns the entity that the rule's resource scope names, as in `resource in
+// ENTITY`. It returns false if the scope names no entity.
 func (r *rule) resourceScope() (types.EntityUID, bool) {
 	switch scope := r.tree.Resource.(type) {
 	case ast.ScopeTypeEq:

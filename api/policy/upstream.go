@@ -6,15 +6,16 @@ import (
 	"github.com/cedar-policy/cedar-go/types"
 )
 
-// Actions on upstreams (servers that jobs reach through a credential broker). Their resource is the
-// Upstream. Custom policies apply only to Connect.
+// Actions on upstreams, which are servers that jobs reach through a credential proxy. Their
+// resource is the Upstream. Custom policies apply only to Connect.
 const (
-	// Connect lets a broker get the upstream's address and credential. It neither requires nor
-	// implies Inject or Lease.
-	Connect        Action = "connect"
-	UpstreamPut    Action = "upstream.put"
-	UpstreamCheck  Action = "upstream.check" // like Connect, for a SecurityEngineer who tests the upstream
-	UpstreamList   Action = "upstream.list"  // resource: the System, or the Upstream to show
+	// Connect lets a credential proxy get the upstream's address and credential. This permission is
+	// independent of the Inject and Lease permissions.
+	Connect       Action = "connect"
+	UpstreamPut   Action = "upstream.put"
+	UpstreamCheck Action = "upstream.check" // like Connect, for a SecurityEngineer who tests the upstream
+	// resource: the System to list all upstreams, or an Upstream to show that one
+	UpstreamList   Action = "upstream.list"
 	UpstreamDelete Action = "upstream.delete"
 )
 
@@ -35,9 +36,10 @@ func (r Resource) Releasing(secret, leaseRole string) Resource {
 	return r
 }
 
-// direct returns the requests that would obtain the same credentials without an upstream.
-// Connecting gives access to the credentials, so a policy that forbids one of these requests also
-// forbids Connect. The requests themselves need not be permitted.
+// direct returns, for a Connect request, the Inject and Lease requests that would obtain the
+// upstream's credentials directly. Connecting makes use of those credentials, so a policy that
+// forbids one of these requests also forbids Connect. However, Connect does not require any policy
+// to permit them.
 func (r Request) direct() (list []Request) {
 	if r.Action != Connect {
 		return nil
@@ -54,8 +56,10 @@ func (r Request) direct() (list []Request) {
 	return list
 }
 
-// coversConnect reports whether a rule for all actions applies to Connect. A permit that excludes a
-// secret would still match that secret's upstream, so a permit must mention upstreams explicitly.
+// coversConnect reports whether a rule that names no action in its scope also applies to the
+// Connect action. A permit statement with conditions applies only if it mentions upstreams
+// explicitly. Otherwise a condition that excludes one secret could be bypassed by connecting to an
+// upstream that uses that secret.
 func (r *rule) coversConnect() bool {
 	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
 }

@@ -103,8 +103,8 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		for message := range strings.SplitSeq(err.Error(), "\n") {
 			problems = append(problems, at.problem(addSuggestion(message)))
 		}
-		// For an unknown name, the validator also reports that no action applies. Only the unknown
-		// name is worth reporting.
+		// If the policy uses an unknown name, the validator also reports that no action applies.
+		// Drop that second message, because it is only a consequence of the first.
 		if slices.ContainsFunc(problems, func(p Problem) bool {
 			return strings.HasPrefix(p.Message, "unrecognized ")
 		}) {
@@ -142,7 +142,7 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 	}
 	if p.Effect() == cedar.Permit && onlyUsers(tree.Principal) && slices.ContainsFunc(named, forRuns) {
 		problems = append(problems,
-			at.problem("no policy permits a person to inject, lease or consume: use hizo pipeline allow"))
+			at.problem("no policy permits a user to inject, lease or consume: use hizo pipeline allow"))
 	}
 	return problems
 }
@@ -162,7 +162,7 @@ func onlyUsers(scope ast.IsScopeNode) bool {
 	return false
 }
 
-// noAction is the message of the validator if no action fits the scope.
+// noAction is the message that the Cedar validator reports if no action fits a statement's scope.
 const noAction = "unable to find an applicable action given the policy scope constraints"
 
 var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
@@ -209,8 +209,8 @@ func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 	}
 }
 
-// checkEntity returns a message if the entity's name can never exist. Without this check, a policy
-// with a typo would be accepted and never match.
+// checkEntity returns an error message if the entity's name is invalid, so that no such entity can
+// exist. Without this check, a policy with a typo would be accepted and never match.
 func checkEntity(uid types.EntityUID) string {
 	var err error
 	id := string(uid.ID)
@@ -233,7 +233,7 @@ func checkEntity(uid types.EntityUID) string {
 		_, err = name.ParseLeaseRole(id)
 	case typeRole:
 		if !IsRole(id) {
-			err = fmt.Errorf("there is no such role; there are %s", strings.Join(Roles(), ", "))
+			err = fmt.Errorf("unknown role; the roles are %s", strings.Join(Roles(), ", "))
 		}
 	}
 	if err == nil {
@@ -242,7 +242,7 @@ func checkEntity(uid types.EntityUID) string {
 	return fmt.Sprintf("`%s`: %v", uid, err)
 }
 
-// parse reads the statements of a custom policy, within the limits.
+// parse parses the statements of a custom policy, and enforces the limits on its size and nesting.
 func parse(policy, text string) (cedar.PolicyList, error) {
 	whole := locator{text: text, to: len(text)}
 	switch {
@@ -254,7 +254,8 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 	case !utf8.ValidString(text):
 		return nil, textError(policy, Problem{Line: 1, Column: 1, Message: "is not valid UTF-8"})
 	}
-	// Terminals interpret these characters, and cedar-go gives no position for them.
+	// Reject control characters here. Terminals would interpret them when the policy is shown, and
+	// cedar-go would not report their position.
 	if i := strings.IndexFunc(text, func(r rune) bool {
 		return unicode.IsControl(r) && !strings.ContainsRune("\n\r\t", r)
 	}); i >= 0 {
@@ -275,9 +276,10 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 	return list, nil
 }
 
-// tooDeep finds the token at which a text is nested too deeply for the recursive parser. It counts
-// brackets, unary operators in a row, and the ifs of an expression ("if a then b else if …"). It
-// may count too many if operators follow an if, but never too few.
+// tooDeep reports whether a text is nested too deeply for the recursive parser, and at which
+// offset. Nesting includes brackets, consecutive unary operators, and chained if expressions ("if a
+// then b else if …"). It may overestimate the depth when operators follow an `if`, but never
+// underestimates it.
 func tooDeep(text string) (int, bool) {
 	var (
 		outer []level // the open brackets, innermost last
@@ -335,7 +337,8 @@ func tooDeep(text string) (int, bool) {
 	return 0, false
 }
 
-// level describes an open bracket: its depth, and the number of ifs in its expression.
+// level describes an open bracket: its nesting depth, and the number of `if` keywords seen inside
+// it.
 type level struct{ base, ifs int }
 
 func letter(c byte) bool { return c == '_' || 'a' <= c|0x20 && c|0x20 <= 'z' }
@@ -370,8 +373,9 @@ func (p locator) syntax(err error) Problem {
 	return problem
 }
 
-// problem finds the position of a message. The validator gives none, so problem looks for what the
-// message quotes, and otherwise points at the statement.
+// problem converts a validator message to a Problem with a position. The validator reports no
+// positions, so this method searches the statement for the text that the message quotes. If that
+// fails, it uses the start of the statement.
 func (p locator) problem(message string) Problem {
 	for _, match := range quoted.FindAllStringSubmatch(message, -1) {
 		if i := strings.Index(p.text[p.from:p.to], match[1]); i >= 0 {

@@ -61,7 +61,7 @@ func TestValidate(t *testing.T) {
 		`@why("audit finding 7") forbid(principal, action == Hizo::Action::"reveal", resource in Hizo::Vault::"hr") unless { context has addr && context.addr.isLoopback() };`,
 		"// a comment with ((((\n" + widest,
 		`forbid(principal, action in [Hizo::Action::"put", Hizo::Action::"destroy"], resource) when { resource.path like "((((*" };`,
-		// Many nestable constructs in sequence do not count as deep nesting.
+		// A long sequence of shallow expressions does not count as deep nesting.
 		`forbid(principal, action == Hizo::Action::"put", resource) when { ` +
 			strings.Repeat("!(1 != -1) && (if true then !true else false) && ", 100) + `"!!!" == "---" };`,
 		strings.Repeat(`forbid(principal, action == Hizo::Action::"put", resource) when { if true then !false else -1 == 1 };`, 20) +
@@ -92,7 +92,7 @@ func TestValidate(t *testing.T) {
 		},
 		{
 			`permit(principal in Hizo::Role::"Engineer", action == Hizo::Action::"list", resource);`, 1, 21,
-			"no such role",
+			"unknown role",
 		},
 		{
 			`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`, 1,
@@ -221,8 +221,8 @@ func FuzzValidate(f *testing.F) {
 		if err != nil {
 			t.Fatalf("valid and does not compile: %v", err)
 		}
-		// No custom policy can let anyone but SecurityEngineers reveal or administer, or let users
-		// inject outside a pipeline.
+		// No custom policy can allow anyone but a SecurityEngineer to reveal secrets or administer
+		// the cluster. Nor can it allow a user to inject secrets outside a pipeline.
 		for _, r := range []Request{
 			{
 				Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal,

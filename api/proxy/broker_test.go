@@ -122,16 +122,17 @@ func listen(t testing.TB, network, address string, serve func(net.Conn)) string 
 	return l.Addr().String()
 }
 
-// broker is a listener and a Source. At the end of every test it searches all bytes that reached
-// the job, and all errors, for the canary, and checks that each credential was released once.
+// broker is a test listener that also acts as the credential Source. At the end of every test, it
+// checks that the canary secret appears in no error and in no bytes sent to the job. It also checks
+// that each credential was released exactly once.
 type broker struct {
 	address, url string
-	// values holds the credentials: the first is returned normally, and the last after a refresh.
-	// If it is empty, the broker has lost access.
-	values                  []map[string]secret.Bytes
-	drain, end              chan struct{}
-	stop                    func()
-	acquired, held, refused atomic.Int32
+	// values holds the credentials that Acquire returns: normally the first one, and the last one
+	// after a refresh. An empty list simulates a broker that has lost access.
+	values                   []map[string]secret.Bytes
+	drain, end               chan struct{}
+	stop                     func()
+	acquired, held, rejected atomic.Int32
 
 	mu   sync.Mutex
 	seen []byte
@@ -151,20 +152,20 @@ func startBroker(t testing.TB, p Protocol, values ...map[string]secret.Bytes) *b
 	return b
 }
 
-func (b *broker) Acquire(_ context.Context, refused *Credential) (*Credential, error) {
+func (b *broker) Acquire(_ context.Context, rejected *Credential) (*Credential, error) {
 	if len(b.values) == 0 {
 		return nil, errors.New("the grant is withdrawn")
 	}
 	b.acquired.Add(1)
 	b.held.Add(1)
 	c := &Credential{Fields: b.values[0], Drain: b.drain, End: b.end, Release: func() { b.held.Add(-1) }}
-	if refused != nil {
+	if rejected != nil {
 		c.Fields = b.values[len(b.values)-1]
 	}
 	return c, nil
 }
 
-func (b *broker) Refused() { b.refused.Add(1) }
+func (b *broker) Rejected() { b.rejected.Add(1) }
 
 func (b *broker) saw(data []byte) {
 	b.mu.Lock()

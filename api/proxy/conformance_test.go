@@ -58,7 +58,7 @@ func conform(t *testing.T, kind string, s subject) {
 		equal(t, "credentials", b.acquired.Load(), 3)
 		eventually(t, "release", func() bool { return b.held.Load() == 0 })
 	})
-	t.Run("a refused job gets no credential", func(t *testing.T) {
+	t.Run("a rejected job gets no credential", func(t *testing.T) {
 		b := startBroker(t, p, valid)
 		for _, wrong := range []string{"", pass[:len(pass)-1], pass + "x"} {
 			says(t, use(p.URL(Endpoint{Address: b.address, Pass: wrong})), "pass is wrong")
@@ -78,11 +78,11 @@ func conform(t *testing.T, kind string, s subject) {
 	t.Run("a fresh value is tried once", func(t *testing.T) {
 		b := startBroker(t, p, stale, valid)
 		must(t, use(b.url))
-		equal(t, "reports", b.refused.Load(), 0)
+		equal(t, "reports", b.rejected.Load(), 0)
 		b = startBroker(t, p, stale, login("job", "fresh"+canary))
-		says(t, use(b.url), "refuses")
+		says(t, use(b.url), "rejects")
 		equal(t, "credentials", b.acquired.Load(), 2)
-		equal(t, "reports", b.refused.Load(), 1)
+		equal(t, "reports", b.rejected.Load(), 1)
 	})
 	t.Run("the name leads to another server", func(t *testing.T) {
 		for _, change := range [][]string{{"ca", ""}, {"server_name", "other.test"}} {
@@ -115,7 +115,7 @@ func conform(t *testing.T, kind string, s subject) {
 		must(t, err)
 		says(t, found, "login works")
 		_, err = p.Check(t.Context(), stale)
-		says(t, err, "refuses")
+		says(t, err, "rejects")
 		noCanary(t, fmt.Append(nil, found, err))
 	})
 	t.Run("options are checked and documented", func(t *testing.T) {

@@ -34,14 +34,15 @@ const (
 )
 
 var (
-	// TRACE is excluded because it would echo the key, and CONNECT because it names another host.
+	// httpMethods are the methods that the proxy can forward. TRACE is excluded because it would
+	// echo the API key, and CONNECT because it names another host.
 	httpMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 	// hopHeaders are the hop-by-hop headers (RFC 9110, section 7.6.1).
 	hopHeaders = []string{
 		"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
 		"Expect", "Alt-Svc",
 	}
-	// credentialHeaders are stripped in both directions.
+	// credentialHeaders are removed from both requests and responses.
 	credentialHeaders = []string{
 		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "X-Api-Key", "Api-Key", "Apikey",
 		"X-Goog-Api-Key",
@@ -71,8 +72,8 @@ type httpAPI struct {
 	transport    *http.Transport
 }
 
-// httpRule allows a method for a path. * is any method or one segment, and a final ** is the rest
-// of the path.
+// httpRule allows an HTTP method on a path. The method "*" matches any method. In the path, "*"
+// matches one segment, and a final "**" matches the rest of the path.
 type httpRule struct{ method, path string }
 
 func newHTTP(o *options) Protocol {
@@ -90,7 +91,8 @@ func newHTTP(o *options) Protocol {
 			""), prefix: o.text("pass_prefix", ""),
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
 		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
-		transport: &http.Transport{ // Proxy is unset, so that environment variables cannot redirect the API key
+		// leave Proxy unset, so that HTTPS_PROXY cannot send the API key to another host
+		transport: &http.Transport{
 			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config,
 			TLSHandshakeTimeout: loginTimeout,
 			ForceAttemptHTTP2:   true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
@@ -147,8 +149,9 @@ func isUnambiguousPath(path string) bool {
 		})
 }
 
-// overridesMethod reports whether a query may make a server use another HTTP method. It avoids
-// url.ParseQuery, which skips pairs that servers accept.
+// overridesMethod reports whether a query string has a parameter, such as _method, that may make a
+// server use another HTTP method. It does not use url.ParseQuery, which skips some pairs that
+// servers accept.
 func overridesMethod(query string) bool {
 	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
 		escaped, _, _ := strings.Cut(pair, "=")
@@ -171,7 +174,8 @@ func (r httpRule) allows(method, escapedPath string) bool {
 		if i == len(have) {
 			return false
 		}
-		// Servers disagree on whether %2F is a slash, so only ** matches it.
+		// Servers disagree on whether %2F is a path separator, so a segment that contains it can be
+		// matched only by **.
 		segment, err := url.PathUnescape(have[i])
 		if err != nil || strings.Contains(segment, "/") || segment != w && (w != "*" || segment == "") {
 			return false
@@ -219,22 +223,25 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 			if status, failure = h.serve(w, r, conn, job); failure == nil {
 				return
 			}
-			if failure == errPass { // git sends its password only after a challenge
+			if failure == errPass { // git sends its password only after it gets a WWW-Authenticate challenge
 				w.Header().Set("WWW-Authenticate", `Basic realm="hizo"`)
 			}
 			w.Header().Set("Connection", "close")
-			// bound the time that net/http waits for the rest of the body
+			// Limit how long net/http waits for the unread part of the request body.
 			_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
 			http.Error(w, "hizo: "+failure.Error(), status)
 		}),
 	}
-	_ = server.Serve(&oneConn{Conn: conn}) // Serve returns at the listener's second Accept
+	// The listener has only one connection, so Serve returns as soon as it calls Accept again. That
+	// connection is still being served, so wait until it closes.
+	_ = server.Serve(&oneConn{Conn: conn})
 	<-closed
 	return failure
 }
 
-// authenticate looks for the job's pass (its per-run password) in the URL path and the headers. It
-// returns the path prefix that holds the pass, if any, and the rest of the path, both escaped.
+// authenticate looks for the job's per-run password (Job.Pass) in the URL path and the headers. It
+// returns the path prefix that holds the password, if any, and the rest of the path. Both are
+// URL-escaped.
 func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok bool) {
 	path = r.URL.EscapedPath()
 	if job.Pass == "" {
@@ -279,8 +286,9 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
-		// The response may begin, or end, while the transport is still reading the request body.
-		// net/http must therefore neither discard the rest nor read another request.
+		// The server may start or finish its response while the transport is still reading the
+		// job's request body. Tell net/http not to discard the rest of that body, and not to read
+		// another request from the connection.
 		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
 		w.Header().Set("Connection", "close")
 		out.Body = io.NopCloser(r.Body)
@@ -303,13 +311,14 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		case tried.Len() == 0:
 			tried = key.Clone()
 		case tried.Equal(key):
-			return errRefused
+			return errRejected
 		case streamed:
 			status = http.StatusServiceUnavailable
 			w.Header().Set("Retry-After", "0")
 			return errors.New("the credential has just changed: send the request again")
 		}
-		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // also disconnects a job that has stopped reading
+		// closing the connection also unblocks a write to a job that has stopped reading
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 		scrub := h.scrubber(c.Fields["username"], key)
 		defer scrub.wipe()
 		status = http.StatusBadGateway
@@ -320,7 +329,7 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		defer resp.Body.Close()
 		if resp.StatusCode == http.StatusUnauthorized {
 			status = http.StatusUnauthorized
-			return errRefused
+			return errRejected
 		}
 		return h.writeResponse(w, resp, scrub, r.Host, root)
 	})
@@ -337,7 +346,7 @@ func (h *httpAPI) stripHeaders(header http.Header) {
 			if unicode.IsLetter(r) || unicode.IsDigit(r) {
 				return r
 			}
-			return '-' // CGI and WSGI treat all other characters in a header name as equal
+			return '-' // CGI and WSGI servers treat all non-alphanumeric characters in a header name as equal
 		}, name))
 		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) ||
 			slices.Contains(credentialHeaders, plain) ||
@@ -376,8 +385,9 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber returns a scrubber for the API key. With Basic authentication, it also covers the
-// encoded credentials, because a server may echo them in yet another encoding.
+// scrubber returns a scrubber that masks the API key. With Basic authentication, it also masks the
+// base64 "user:key" string as a value of its own, because a server may encode that string again
+// when it echoes it.
 func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 	if h.auth == "basic" {
 		return newScrubber(key.Reveal(), h.basic(user, key))
@@ -385,7 +395,7 @@ func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 	return newScrubber(key.Reveal())
 }
 
-// send sends a copy of the request with the key. It follows no redirect.
+// send sends a copy of the request with the API key added. It does not follow redirects.
 func (h *httpAPI) send(
 	ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber,
 ) (*http.Response, error) {
@@ -394,9 +404,14 @@ func (h *httpAPI) send(
 		r.Body, _ = r.GetBody() // cannot fail: the body is in memory
 	}
 	switch r.Method {
-	case http.MethodHead: // net/http would log a body that a faulty server sends after the response
+	// A faulty server may send a body in response to HEAD. Close the connection, or net/http would
+	// write that body to the log.
+	case http.MethodHead:
 		r.Close = true
-	case http.MethodGet, http.MethodDelete, http.MethodOptions: // an unread body could capture the key of the next request (smuggling)
+	// A server may ignore the body of these methods, and parse it as the start of the next request,
+	// which carries the API key (request smuggling). So do not reuse the connection after sending a
+	// body.
+	case http.MethodGet, http.MethodDelete, http.MethodOptions:
 		r.Close = r.ContentLength != 0
 	}
 	switch value := string(key.Reveal()); h.auth {
@@ -414,8 +429,8 @@ func (h *httpAPI) send(
 	return resp, nil
 }
 
-// writeResponse forwards the server's response, with the key masked. It returns an error only if it
-// has written nothing.
+// writeResponse forwards the upstream server's response, with the API key masked. It returns an
+// error only if it has written nothing.
 func (h *httpAPI) writeResponse(
 	w http.ResponseWriter, resp *http.Response, scrub scrubber, host, root string,
 ) (err error) {
@@ -455,7 +470,9 @@ func (h *httpAPI) writeResponse(
 	w.WriteHeader(resp.StatusCode)
 	flush := http.NewResponseController(w).Flush
 	if resp.ContentLength < 0 {
-		_ = flush() // send the headers now, as a stream's first event may be late; the next write reports errors
+		// Send the headers now, because the first event of a streamed response may take a long
+		// time. If the flush fails, the next write reports the error.
+		_ = flush()
 	}
 	err = scrub.copy(func(b []byte) error {
 		if _, err := w.Write(b); err != nil {
@@ -464,7 +481,8 @@ func (h *httpAPI) writeResponse(
 		return flush()
 	}, body)
 	if err != nil {
-		panic(http.ErrAbortHandler) // aborts the connection, so that the job sees the truncation
+		// abort the connection, so that the client can tell that the response is incomplete
+		panic(http.ErrAbortHandler)
 	}
 	return nil
 }
@@ -489,7 +507,7 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 		return nil, err
 	}
 	if status == http.StatusUnauthorized {
-		return nil, fmt.Errorf("%w: GET %s returns 401", errRefused, path)
+		return nil, fmt.Errorf("%w: GET %s returns 401", errRejected, path)
 	}
 	wrongStatus, wrongEchoed, err := h.probe(ctx, path, fields["username"], secret.New([]byte(h.prefix+rand.Text())))
 	if err != nil {
@@ -536,7 +554,8 @@ func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes
 		return 0, false, err
 	}
 	defer resp.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20)) // a partial body is searched too
+	// after a read error, still search the part that was read
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	text := fmt.Sprint(resp.Header, string(body))
 	return resp.StatusCode, scrub.text(text) != text, nil
 }

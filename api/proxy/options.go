@@ -30,14 +30,14 @@ func (o *options) text(key, otherwise string) string {
 	return cmp.Or(o.given[key], otherwise)
 }
 
-// choice reads an option that must be one of values. The first is the default.
+// choice reads an option that must have one of the given values. The first value is the default.
 func (o *options) choice(key string, values ...string) string {
 	v := o.text(key, values[0])
 	o.require(slices.Contains(values, v), key, "must be "+strings.Join(values, " or "))
 	return v
 }
 
-// list reads one item or more, separated by commas.
+// list reads an option that is a non-empty, comma-separated list.
 func (o *options) list(key, example string) []string {
 	items := strings.Split(o.text(key, ""), ",")
 	for i := range items {
@@ -68,7 +68,7 @@ func (o *options) finish() error {
 	slices.Sort(o.known)
 	for _, key := range slices.Sorted(maps.Keys(o.given)) {
 		if !slices.Contains(o.known, key) {
-			return fmt.Errorf("there is no option %.40q; the options are: %s", key, strings.Join(o.known, ", "))
+			return fmt.Errorf("unknown option %.40q; the options are: %s", key, strings.Join(o.known, ", "))
 		}
 	}
 	return o.err

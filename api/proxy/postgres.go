@@ -29,9 +29,10 @@ const (
 	pgCancelRequest = 80877102
 	pgSSLRequest    = 80877103
 	pgGSSRequest    = 80877104
-	pgMaxPacket     = 10000   // maximum bytes of a startup packet, as in the PostgreSQL server
-	pgMaxLogin      = 1 << 20 // maximum bytes from a server during a login or a check, which the driver buffers
-	pgMaxName       = 63      // maximum bytes of a name; the server truncates longer names
+	pgMaxPacket     = 10000 // maximum bytes of a startup packet, as in the PostgreSQL server
+	// maximum bytes that the server may send during a login or a check; the driver buffers them all
+	pgMaxLogin = 1 << 20
+	pgMaxName  = 63 // maximum bytes of a name; the server truncates longer names
 )
 
 type postgres struct {
@@ -41,14 +42,14 @@ type postgres struct {
 	databases   []string
 	replication bool
 	idleAfter   time.Duration // minimum pause between two statements for a session to count as idle
-	sessions    sync.Map      // pgCancelKey → *pgSession
+	sessions    sync.Map      // maps pgCancelKey to *pgSession
 }
 
-// pgCancelKey is what a job must present to cancel a query. The server's own key stays in the
-// broker.
+// pgCancelKey is the key that a job must present to cancel a query. The proxy issues this key
+// itself, and never passes the PostgreSQL server's cancel key to the job.
 type pgCancelKey struct {
 	pass, label string
-	key         [8]byte // the process id, and four random bytes
+	key         [8]byte // the process ID, followed by four random bytes
 }
 
 func newPostgres(o *options) Protocol {
@@ -75,7 +76,9 @@ func (p *postgres) URL(e Endpoint) string {
 	}
 	if e.Dir == "" {
 		u.Host, u.RawQuery = e.Address, "sslmode=disable"
-	} else { // libpq does not decode + as a space, and would use PGPORT if the URL had no port
+		// For a Unix socket, encode spaces as %20, because libpq does not decode "+". Set the port
+		// explicitly, or libpq would use PGPORT.
+	} else {
 		u.RawQuery = "host=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir)) +
 			"&port=5432"
 	}
@@ -86,7 +89,7 @@ func (p *postgres) Serve(ctx context.Context, conn net.Conn, job Job) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	err := p.serve(ctx, conn, job)
-	if err == nil || err == io.EOF { // libpq disconnects to prompt for a password
+	if err == nil || err == io.EOF { // EOF is normal: libpq disconnects in order to prompt for a password
 		return nil
 	}
 	code := "08006"
@@ -143,20 +146,20 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 	})
 }
 
-// pgError is an error with the SQLSTATE that the job gets.
+// pgError is an error with the SQLSTATE code that is sent to the client.
 type pgError struct{ code, text string }
 
 func (e pgError) Error() string { return e.text }
 
-// Is reports a failed login as errRefused. That includes failed logins at PgBouncer, which has no
-// specific SQLSTATE for them.
+// Is makes the error of a failed login match errRejected. PgBouncer has no specific SQLSTATE for a
+// failed login, so its error is recognized by the message text.
 func (e pgError) Is(target error) bool {
-	return target == errRefused &&
+	return target == errRejected &&
 		(e.code == "28P01" || e.code == "08P01" && strings.Contains(e.text, "authentication failed"))
 }
 
 var errPgPacket = pgError{
-	"08P01", "this is no login of PostgreSQL's protocol 3 without TLS: use sslmode=disable, the broker encrypts the way to the server",
+	"08P01", "this is no login of PostgreSQL's protocol 3 without TLS: use sslmode=disable, the broker encrypts the connection to the server",
 }
 
 func pgSend(w io.Writer, messages ...pgproto3.Message) (err error) {
@@ -178,8 +181,8 @@ func pgFatal(conn net.Conn, code, text string) {
 	})
 }
 
-// pgPacket reads one length-prefixed packet, and nothing more: a pipelined query stays in the
-// socket.
+// pgPacket reads exactly one length-prefixed packet. It does not read ahead, so a query that the
+// client has already sent stays in the socket.
 func pgPacket(r io.Reader, least uint32) ([]byte, error) {
 	var n uint32
 	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
@@ -199,7 +202,7 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 		b, err := pgPacket(conn, 4)
 		if err == io.EOF && code == pgSSLRequest {
 			return 0, nil,
-				errors.New("the client hung up after it asked for TLS: use sslmode=disable and no channel_binding=require, the broker encrypts the way to the server")
+				errors.New("the client disconnected after it requested TLS: use sslmode=disable and no channel_binding=require, the broker encrypts the connection to the server")
 		} else if err != nil {
 			return 0, nil, err
 		}
@@ -213,8 +216,8 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 	return 0, nil, errPgPacket
 }
 
-// authenticate checks a StartupMessage and the job's pass. It returns the parameters for the
-// server.
+// authenticate checks a StartupMessage and the job's per-run password. It returns the startup
+// parameters to forward to the PostgreSQL server.
 func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, body []byte) (map[string]string, error) {
 	text, ended := strings.CutSuffix(string(body), "\x00\x00")
 	words := strings.Split(text, "\x00")
@@ -225,7 +228,7 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	var extensions []string
 	for pair := range slices.Chunk(words, 2) {
 		switch {
-		case pair[0] == "": // an empty name would terminate the parameter list at the server
+		case pair[0] == "": // the PostgreSQL server would read an empty name as the end of the parameter list
 			return nil, errPgPacket
 		case strings.HasPrefix(pair[0], "_pq_."):
 			extensions = append(extensions, pair[0])
@@ -236,8 +239,8 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 		}
 	}
 	if version != pgproto3.ProtocolVersion30 || extensions != nil {
-		// PostgreSQL servers send the full protocol version here, not just the minor version, and
-		// libpq requires that.
+		// Send the full protocol version in NewestMinorProtocol, despite the field's name.
+		// PostgreSQL servers do the same, and libpq requires it.
 		if err := pgSend(conn, &pgproto3.NegotiateProtocolVersion{
 			NewestMinorProtocol: pgproto3.ProtocolVersion30, UnrecognizedOptions: extensions,
 		}); err != nil {
@@ -257,8 +260,8 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	} else if !p.replication {
 		return nil, pgError{"42501", "the upstream does not allow replication"}
 	}
-	// The job's label goes first, because psql and many drivers always send their own
-	// application_name.
+	// Prefix the client's application_name with the job's label. Using the label only as a default
+	// would not work, because psql and many drivers always send their own name.
 	name := strings.TrimSpace(job.Label + " " + params["application_name"])
 	params["application_name"] = name[:min(len(name), pgMaxName)]
 	return params, nil
@@ -285,8 +288,8 @@ func pgAskPass(conn io.ReadWriter, job Job) error {
 	return err
 }
 
-// pgDefaults spells out every setting that the driver would take from PG* variables, a service file
-// or .pgpass.
+// pgDefaults returns a configuration in which every setting is explicit, so that the driver takes
+// nothing from PG* environment variables, a service file or .pgpass.
 func pgDefaults() (*pgconn.Config, error) {
 	return pgconn.ParseConfig("host=localhost port=5432 user=none password=none dbname=none passfile='' connect_timeout=0 " +
 		"sslmode=disable sslrootcert='' sslcert='' sslkey='' sslcertmode=allow sslnegotiation=postgres channel_binding=prefer " +
@@ -310,7 +313,8 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	if p.tls == nil {
 		return c, nil
 	}
-	c.RequireAuth = "scram-sha-256,md5,password,none" // only a verified server may choose the method
+	// Allow methods other than SCRAM only over TLS, which verifies the server's identity.
+	c.RequireAuth = "scram-sha-256,md5,password,none"
 	if fields["client_cert"].Len()+fields["client_key"].Len() > 0 {
 		pair, err := tls.X509KeyPair(fields["client_cert"].Reveal(), fields["client_key"].Reveal())
 		if err != nil {
@@ -331,7 +335,7 @@ func pgConnect(ctx context.Context, c *pgconn.Config) (*pgconn.PgConn, error) {
 	scrub := newScrubber([]byte(c.Password))
 	defer scrub.wipe()
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && len(e.Code) == 5 {
-		return nil, pgError{e.Code, fmt.Sprintf("the server refuses the broker's login: %q", scrub.text(e.Message))}
+		return nil, pgError{e.Code, fmt.Sprintf("the server rejects the broker's login: %q", scrub.text(e.Message))}
 	}
 	return nil, pgError{"08001", scrub.text(err.Error())}
 }
@@ -368,15 +372,15 @@ func (p *postgres) open(
 	return s, nil
 }
 
-// pgSession is a logged-in connection. The broker reads only the types and lengths of its messages,
-// to detect when it is idle.
+// pgSession is an authenticated connection between a job and the PostgreSQL server. The proxy reads
+// only the type and length of each message, to detect when the session is idle.
 type pgSession struct {
 	server *pgconn.HijackedConn
 
 	mu       sync.Mutex
 	up, down pgFrames
 	recent   [2]byte // message types of the job's last two requests
-	awaited  int     // outstanding ReadyForQuery messages
+	awaited  int     // number of ReadyForQuery messages that the server has yet to send
 	unsynced bool    // the job has begun an extended query and sent no Sync yet
 	status   byte    // transaction status of the last ReadyForQuery; 'I' outside a transaction
 	active   bool    // a message was forwarded since the retire method last ran
@@ -423,7 +427,9 @@ func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bo
 			s.awaited, s.unsynced = s.awaited+1, false
 		case 'P', 'B', 'E', 'D', 'C':
 			s.unsynced = true
-		case 'c', 'f': // CopyDone, CopyFail: the server has ignored a Sync right after the Execute of a COPY
+		// These are CopyDone and CopyFail. The server ignores a Sync that directly follows the
+		// Execute of a COPY, so stop expecting a ReadyForQuery for that Sync.
+		case 'c', 'f':
 			if s.recent == [2]byte{'E', 'S'} {
 				s.awaited, s.unsynced = max(0, s.awaited-1), true
 			}
@@ -433,7 +439,9 @@ func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bo
 		s.recent = [2]byte{s.recent[1], kind}
 	})
 	s.mu.Unlock()
-	_, _ = write(b) // the other direction ends the session, after forwarding the server's last messages
+	// Ignore a write error. The goroutine that reads from the server forwards the server's last
+	// messages to the job, and then closes the session.
+	_, _ = write(b)
 	return s.up.have > 0 || s.up.head[0] == 'd', nil
 }
 
@@ -495,7 +503,8 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 			if look = time.After(idleAfter); s.retire() {
 				pgFatal(conn, "57P01", "terminating connection because its credential is being retired: connect again")
 				_ = s.server.Conn.SetWriteDeadline(time.Now().Add(time.Second)) // the server may have stopped reading
-				_ = pgSend(s.server.Conn, &pgproto3.Terminate{})                // avoids an error in the server's log
+				// without Terminate, the server would log the disconnect as an error
+				_ = pgSend(s.server.Conn, &pgproto3.Terminate{})
 				end()
 			}
 		}
@@ -503,13 +512,15 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 	_ = conn.Close()
 	_ = s.server.Conn.Close()
 	both.Wait()
-	if s.awaited > 0 || s.unsynced { // cancel the query, because the server notices a closed connection only afterward
+	// Cancel the running query. Otherwise the server would notice the closed connection only after
+	// the query had finished.
+	if s.awaited > 0 || s.unsynced {
 		s.cancel(2 * time.Second)
 	}
 }
 
-// cancel asks the server to cancel the running query, over a connection that is protected like the
-// session. The protocol reports neither success nor failure.
+// cancel asks the server to cancel the running query. It opens a new connection with the same TLS
+// settings as the session. The protocol reports neither success nor failure.
 func (s *pgSession) cancel(timeout time.Duration) {
 	conn, err := net.DialTimeout("tcp", s.server.Conn.RemoteAddr().String(), timeout)
 	if err != nil {
@@ -526,11 +537,14 @@ func (s *pgSession) cancel(timeout time.Duration) {
 		conn = tls.Client(conn, s.server.TLSConfig)
 	}
 	if pgSend(conn, &pgproto3.CancelRequest{ProcessID: s.server.PID, SecretKey: s.server.SecretKey}) == nil {
-		_, _ = conn.Read(resp[:]) // wait for the server to close; an earlier return could cancel the job's next query
+		// Wait until the server closes the connection. Otherwise the cancel request might be
+		// processed late, and cancel the job's next query instead.
+		_, _ = conn.Read(resp[:])
 	}
 }
 
-// pgRisks lists the user's dangerous privileges, including those available through SET ROLE.
+// pgRisks is a query that lists the database user's dangerous privileges, including those available
+// through SET ROLE.
 const pgRisks = `
 SELECT DISTINCT risk FROM pg_roles r, LATERAL (VALUES
   (rolsuper, 'act as a superuser'),
@@ -559,12 +573,12 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 		if err != nil {
 			return nil, err
 		}
-		// A job can change its user's default search_path, and could then shadow the system
-		// catalogs.
+		// Set search_path explicitly. A job can change its database user's default search_path, and
+		// could use that to replace the system catalogs with its own tables.
 		results, err := conn.Exec(ctx, "SET LOCAL search_path = pg_catalog, pg_temp;"+pgRisks).ReadAll()
-		_ = conn.Close(ctx) // the results have been read
+		_ = conn.Close(ctx) // an error does not matter, because the results have been read
 		if err != nil || len(results) != 2 {
-			found = append(found, warning("The user's privileges in %s can't be read: check them by hand.", c.Database))
+			found = append(found, warning("The user's privileges in %s can't be read: check them manually.", c.Database))
 			continue
 		}
 		for _, row := range results[1].Rows {
@@ -582,11 +596,11 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 		fact("A job can lock the broker out by changing the password, and can see and end other sessions of the same user. A lease role gives each run its own user.")), nil
 }
 
-// checkBypass tests whether a job could bypass the broker. It tries to log in directly, without the
-// client certificate, with and without TLS. It sends no password, because the server applies
-// pg_hba.conf before it asks for one.
+// checkBypass tests whether a job could bypass the proxy. It tries to log in to the server
+// directly, without the client certificate, both with and without TLS. It needs no password: if
+// pg_hba.conf forbids the login, the server rejects it before asking for a password.
 func (p *postgres) checkBypass(ctx context.Context, c *pgconn.Config) Finding {
-	result := fact("From this host the server refuses the user without the broker's client certificate, so a password that a job sets is useless here.")
+	result := fact("From this host the server rejects the user without the broker's client certificate, so a password that a job sets is useless here.")
 	c.Password, c.RequireAuth = "", "none"
 	for _, c.Database = range append(slices.Clone(p.databases), "postgres", "template1") {
 		for _, c.TLSConfig = range slices.Compact([]*tls.Config{p.tls, nil}) {

@@ -136,7 +136,7 @@ func TestPostgres(t *testing.T) {
 		says(t, talk(t, b.address, startup("replication", "database"), showPass), "does not allow replication")
 		equal(t, "credentials", b.acquired.Load(), 0)
 		for _, s := range []*pgproto3.StartupMessage{startup("options", "template1"), startup("role", "postgres")} {
-			says(t, talk(t, b.address, s, showPass), "the server refuses")
+			says(t, talk(t, b.address, s, showPass), "the server rejects")
 		}
 	})
 	t.Run("a newer client is told the version", func(t *testing.T) {
@@ -233,8 +233,8 @@ func TestPostgres(t *testing.T) {
 	})
 }
 
-// Check must warn about a job changing its own password in exactly the setups where that attack
-// works.
+// In some setups a job can change the password of its own database user. Check must warn in exactly
+// those setups.
 func TestSelfSetPassword(t *testing.T) {
 	db := servertest.StartPostgres(t)
 	dir := filepath.Dir(db.Query(t, "SHOW ssl_cert_file")[0])

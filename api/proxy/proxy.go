@@ -1,10 +1,10 @@
 // Package proxy implements the credential proxy's protocols. It logs in to a server on behalf of a
 // job and relays their traffic, so that the job uses a credential without ever seeing it.
 //
-// The job is untrusted: only the options of New determine where the credential is sent. The job
-// authenticates with a pass, a random password for one run. The package knows nothing about the
-// cluster or listeners. docs/connect-protocols.md lists the options, and DESIGN.md explains how to
-// add a protocol.
+// The job is untrusted, so only the options passed to New determine where the credential is sent.
+// The job authenticates to the proxy (the broker) with a "pass", which is a random password for one
+// run. The package knows nothing about the cluster or listeners. docs/connect-protocols.md lists
+// the options, and DESIGN.md explains how to add a protocol.
 package proxy
 
 import (
@@ -28,33 +28,33 @@ type Protocol interface {
 	// Fields returns the names of the secret fields that the protocol may use. A secret need not
 	// have all of them.
 	Fields() []string
-	// Local returns the requirements that standard clients have for the broker's listener.
+	// Local returns what the protocol's standard clients require of the proxy's listener.
 	Local() Local
 	// URL returns the URL by which standard clients reach a listener.
 	URL(Endpoint) string
-	// Serve serves one connection of a job until either side or ctx ends it. When it returns, conn
-	// is closed and all credentials are released. The error says why the job was not served, and
-	// holds no credential.
+	// Serve serves one connection from a job until either side closes it or ctx is done. When Serve
+	// returns, conn is closed and all credentials are released. The error says why the job was not
+	// served, and never contains a credential.
 	Serve(ctx context.Context, conn net.Conn, job Job) error
-	// Check logs in and reports what a job could do to learn or replace the credential. It changes
-	// nothing at the server.
+	// Check logs in to the upstream server, and reports what a job could do to learn or replace the
+	// credential. It changes nothing on that server.
 	Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error)
 }
 
-// Local describes the requirements that a protocol's clients have for the broker's listener.
+// Local describes what a protocol's clients require of the proxy's listener.
 type Local struct {
-	Socket     string // the name of the Unix socket in its directory; "" if clients need TCP
+	Socket     string // file name of the Unix socket, without its directory; "" if clients need TCP
 	PassPrefix string // required prefix of the job's per-run password, such as "sk-"
 }
 
-// Endpoint is a listener of the broker.
+// Endpoint is an address on which the proxy listens for jobs.
 type Endpoint struct {
 	Dir     string // directory that contains Local.Socket; empty for TCP
 	Address string // HOST:PORT
 	Pass    string // the job's per-run password; empty if the listener requires none
 }
 
-// Job is the client of a connection.
+// Job describes the client that opened a connection to the proxy.
 type Job struct {
 	Pass   string // password that the client must present; empty if the listener has authenticated the client
 	Label  string // identifies the run in the upstream server's log
@@ -67,20 +67,21 @@ func (j Job) acceptsPass(pass string) bool {
 
 // Source provides the credentials of an upstream.
 type Source interface {
-	// Acquire returns the credential for one session or request that has passed all checks. A
-	// non-nil argument is a credential that the server has rejected, and Acquire then looks for a
-	// newer one. The text of the error is shown to the job.
-	Acquire(ctx context.Context, refused *Credential) (*Credential, error)
-	// Refused reports that the server has rejected the refreshed credential too.
-	Refused()
+	// Acquire returns the credential for one session or request. It is called only after the job
+	// has passed all checks. If the `rejected` argument is not nil, the upstream server has
+	// rejected that credential, and Acquire looks for a newer one. The text of the error is shown
+	// to the job.
+	Acquire(ctx context.Context, rejected *Credential) (*Credential, error)
+	// Rejected is called when the upstream server has rejected the refreshed credential too.
+	Rejected()
 }
 
 // Credential is a version of a secret, held for one session or request.
 type Credential struct {
 	Fields  map[string]secret.Bytes // secret fields, which must not be wiped before Release is called
 	Version uint32
-	Drain   <-chan struct{} // closed to end the session as soon as it is idle; may be nil
-	End     <-chan struct{} // closed to end the session immediately; may be nil
+	Drain   <-chan struct{} // closing this channel terminates the session as soon as it is idle; may be nil
+	End     <-chan struct{} // closing this channel terminates the session immediately; may be nil
 	Release func()          // called exactly once, when the credential is no longer in use
 }
 
@@ -94,12 +95,12 @@ func warning(format string, a ...any) Finding { return Finding{true, fmt.Sprintf
 func fact(format string, a ...any) Finding    { return Finding{false, fmt.Sprintf(format, a...)} }
 
 // loginTimeout is the time limit for each of the two logins of a session: from the job to the
-// broker, and from the broker to the server.
+// proxy, and from the proxy to the upstream server.
 const loginTimeout = 30 * time.Second
 
 var (
-	errRefused = errors.New("the server refuses the credential")
-	errPass    = errors.New("the pass is wrong or missing: use the URL or the #pass of this run")
+	errRejected = errors.New("the server rejects the credential")
+	errPass     = errors.New("the pass is wrong or missing: use the URL or the #pass of this run")
 )
 
 var kinds = map[string]func(*options) Protocol{"postgresql": newPostgres, "http": newHTTP}
@@ -123,7 +124,7 @@ func New(kind string, given map[string]string) (Protocol, error) {
 }
 
 // withCredential calls the callback with the current credential. If the callback returns
-// errRefused, it is called once more with a refreshed credential. The callback's context is
+// errRejected, it is called once more with a refreshed credential. The callback's context is
 // canceled when Credential.End is closed.
 func withCredential(ctx context.Context, source Source, use func(context.Context, *Credential) error) error {
 	try := func(c *Credential) error {
@@ -143,17 +144,17 @@ func withCredential(ctx context.Context, source Source, use func(context.Context
 		return err
 	}
 	defer func() { held.Release() }()
-	if err := try(held); !errors.Is(err, errRefused) {
+	if err := try(held); !errors.Is(err, errRejected) {
 		return err
 	}
 	fresh, err := source.Acquire(ctx, held)
 	if err != nil {
-		return fmt.Errorf("%w, and there is no fresh one: %w", errRefused, err)
+		return fmt.Errorf("%w, and no newer one is available: %w", errRejected, err)
 	}
 	held.Release()
 	held = fresh
-	if err = try(held); errors.Is(err, errRefused) {
-		source.Refused()
+	if err = try(held); errors.Is(err, errRejected) {
+		source.Rejected()
 	}
 	return err
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// smallBuffer is the size in bytes of the buffer that each direction of a session owns. A
-// bulkBuffer is borrowed during large transfers.
+// smallBuffer is the size in bytes of the buffer that a session keeps for each direction. During a
+// large transfer, the session borrows a bulkBuffer from a pool instead.
 const smallBuffer = 4 << 10
 
 type bulkBuffer [128 << 10]byte
@@ -28,18 +28,19 @@ func (l *limitedReader) Read(b []byte) (int, error) {
 	return (*io.LimitedReader)(l).Read(b)
 }
 
-// joinedWrites wraps the connection underneath TLS, which writes each 16 KiB record separately. It
-// coalesces the records of a large write into one system call. TLS calls Write from one goroutine
-// at a time.
+// joinedWrites wraps the network connection underneath a TLS connection. crypto/tls writes each 16
+// KiB record separately, and joinedWrites combines the records of a large write into one system
+// call. crypto/tls calls Write from one goroutine at a time.
 type joinedWrites struct {
 	net.Conn
-	remaining atomic.Int64 // bytes that the current writeThrough has yet to write
+	remaining atomic.Int64 // bytes that the current writeThrough call has yet to write
 	buffer    *bulkBuffer
 	filled    int
 }
 
-// writeThrough writes b to the TLS connection that wraps w. The TLS records are larger in total
-// than b, so the last record always flushes the buffer.
+// writeThrough writes b to the TLS connection that wraps w. It makes w buffer its input until
+// len(b) bytes have arrived. TLS adds overhead to each record, so that count is always reached by
+// the last record, and nothing stays in the buffer.
 func (w *joinedWrites) writeThrough(above io.Writer, b []byte) (int, error) {
 	w.remaining.Store(int64(min(len(b), len(bulkBuffer{}))))
 	return above.Write(b)
@@ -62,14 +63,16 @@ func (w *joinedWrites) Write(b []byte) (int, error) {
 	return len(b), err
 }
 
-// readAhead wraps the connection underneath TLS. crypto/tls returns one record per Read, and
-// databases write records of 8 KiB. With readAhead, one system call reads many records, and one
-// system call forwards them. Only the reading goroutine accesses the fields that readAhead adds to
-// Conn.
+// readAhead wraps the network connection underneath a TLS connection. crypto/tls returns one record
+// per Read, and databases write records of only 8 KiB. With readAhead, one system call reads many
+// records, and one system call forwards them. Only the reading goroutine accesses the fields that
+// readAhead adds to Conn.
 type readAhead struct {
 	joinedWrites
-	bulk   bool // Read fetches more bytes than requested, into the buffer
-	noWait bool // Read returns a timeout, which crypto/tls tolerates, instead of reading from Conn
+	bulk bool // if true, Read fetches more bytes than requested and buffers the excess
+	// If noWait is true and the buffer is empty, Read returns a timeout error instead of blocking.
+	// A crypto/tls connection remains usable after a read timeout.
+	noWait bool
 	buffer *bulkBuffer
 	rest   []byte // unread part of the buffer
 }
@@ -104,16 +107,18 @@ func (r *readAhead) readAvailable(above io.Reader, b []byte) (int, error) {
 	n, err := above.Read(b)
 	r.noWait = true
 	for more := n; r.bulk && err == nil && more > 0 && n < len(b); n += more {
-		more, _ = above.Read(b[n:]) // crypto/tls returns a real error again at the next Read
+		// Ignore the error, which is normally the timeout caused by noWait. If it is a real error,
+		// crypto/tls returns it again on the next Read.
+		more, _ = above.Read(b[n:])
 	}
 	r.noWait = false
 	return n, err
 }
 
-// withBatching wraps a write function so that, during a long download, it pauses after a small
-// chunk to let more data accumulate. Otherwise every 8 KiB would wake the broker and then the job,
-// which slows down a server on the same machine. It delays the end of a download by at most one
-// pause.
+// withBatching wraps a write function to reduce wakeups during a long download. After a small
+// chunk, it pauses so that more data can accumulate. Without the pause, every 8 KiB would wake the
+// proxy and then the job, which slows down a server on the same machine. The end of a download is
+// delayed by at most one pause.
 func withBatching(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	const long, pause = 2 << 20, time.Millisecond
 	var passed int64

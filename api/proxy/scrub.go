@@ -8,12 +8,12 @@ import (
 	"github.com/hizo/hizo/api/name/spelling"
 )
 
-// minScrubbed is the length in bytes of the shortest encoding that is masked. Shorter ones would
-// match ordinary data and corrupt it.
+// minScrubbed is the minimum length in bytes that an encoding of a secret must have to be masked.
+// Masking shorter strings would corrupt ordinary data that happens to match.
 const minScrubbed = 8
 
-// scrubber masks a value in data. It holds the value's encodings, longest first, and overwrites
-// each match with asterisks, so lengths do not change.
+// scrubber masks a secret value wherever it occurs in data. It holds the value's encodings, longest
+// first. It overwrites each match with asterisks, so the length of the data does not change.
 type scrubber [][]byte
 
 func newScrubber(values ...[]byte) scrubber {
@@ -72,12 +72,13 @@ func (s scrubber) inName(name string) bool {
 	return false
 }
 
-// copy copies a stream and masks the value in it. The value must have no line break and at most
-// maxKey bytes.
+// copy copies a stream and masks the secret value in it. The value must have no line break and at
+// most maxKey bytes.
 //
-// The tail of an incomplete line is always withheld, whether or not it resembles the value.
-// Otherwise, a job could have the server echo its guesses, and learn the value byte by byte from
-// which ones are delayed.
+// If the data read so far ends in an incomplete line, its last bytes are held back, because they
+// could be the start of the value. They are held back even if they do not resemble the value.
+// Otherwise, a job could make the server echo guesses, see which guesses are delayed, and so learn
+// the value byte by byte.
 func (s scrubber) copy(write func([]byte) error, from io.Reader) error {
 	buffer := bulkBuffers.Get().(*bulkBuffer)
 	defer bulkBuffers.Put(buffer)

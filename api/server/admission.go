@@ -17,19 +17,22 @@ import (
 )
 
 // This file implements admission control. It bounds the connections, calls, streams, memory and CPU
-// time that clients can use on a node, both before and after the gate authenticates their calls.
+// time that clients can use on a node, both before and after their calls are authenticated.
 
-// unauthenticatedLimits holds the slots and CPU budgets of clients without a valid token. Each kind
-// of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots
-// are reserved for networks from which a client has recently authenticated.
+// unauthenticatedLimits holds the concurrency limits (slots) and CPU budgets for clients without a
+// valid token. Each kind of call has its own slots, so that a flood of logins cannot block
+// unsealing. Half of the slots are reserved for networks from which a client has recently
+// authenticated.
 type unauthenticatedLimits struct {
 	connections *limit.Slots
-	calls       *limit.Slots // slots for all calls that have no pool of their own below
+	calls       *limit.Slots // slots for all calls except init, unseal and health checks
 	ceremonies  *limit.Slots // slots for init and unseal calls
 	health      *limit.Slots // slots for health checks, with or without a token
 
-	cpu       *limit.Budget // CPU budget for connections, bytes and calls
-	passwords *limit.Budget // separate CPU budget, so that a mistyped password does not close the connection
+	cpu *limit.Budget // CPU budget for connections, bytes and calls
+	// passwords is the CPU budget for password hashing. It is separate from the budget above,
+	// because exceeding that budget closes the client's connection.
+	passwords *limit.Budget
 }
 
 func newUnauthenticatedLimits(l *request.Limits, known *limit.KnownNetworks) unauthenticatedLimits {
@@ -55,24 +58,27 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 	return u.calls
 }
 
-// admission tracks the resources that one call holds. An unauthenticated call holds its slot until
-// it finishes or times out. An authenticated call holds its slot until its request has arrived; a
-// stream then holds a stream slot until it ends.
+// admission tracks the resources that one call holds. Every call starts with a slot in one of the
+// limits on concurrent calls. An unauthenticated call keeps that slot until it finishes or times
+// out. An authenticated call releases it once its request has arrived. If the call is a stream, it
+// then holds a stream slot until it ends.
 type admission struct {
 	client  limit.Client
 	bytes   *limit.Pool // memory pool for a large request and its decoded form
-	unread  *limit.Pool // memory pool for a response that the client does not read
+	unread  *limit.Pool // memory pool for a response that the client is slow to read
 	streams *limit.Pool // pool of stream slots; nil if the call is not a stream
 	slot    *limit.Slot
 	cancel  context.CancelCauseFunc
 	stop    func(why string) func() // returns a function that cancels the call and counts the rejection
 	timer   *time.Timer             // cancels the call on timeout
-	unwatch func() bool             // stops the context.AfterFunc that releases the slot when a gRPC call ends
+	// gRPC only: unregisters the context.AfterFunc that would release the slot when the call ends
+	unwatch func() bool
 
 	authenticated bool // the token was valid when the call began
 	health        bool // the call is a health check, which has no timeout
-	ceremony      bool // the call is an init or unseal call, which is short unless an operator sent it
-	timing        bool // the Limits.UnauthenticatedCallTimeout timer is running
+	// the call is an init or unseal call; without a valid credential, such a call fails quickly
+	ceremony bool
+	timing   bool // the timer has been reset to Limits.UnauthenticatedCallTimeout
 
 	mu        sync.Mutex
 	held      []*limit.Slot // memory and stream slots, held until the handler returns
@@ -101,10 +107,10 @@ func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Cont
 	return ctx, err
 }
 
-// admit runs admission control on a call as soon as its headers arrive, because a client may
-// announce a request and never send it. To abort the call, the admission cancels the context and
-// then calls the interrupt function, which must not block. The caller must call releaseSlot, and
-// also finish if a handler has run.
+// admit runs admission control on a call. It runs as soon as the headers arrive, because a client
+// may send headers and never send the request. If the call has to be aborted later, its context is
+// canceled and then the interrupt function is called. That function must not block. The caller must
+// call releaseSlot, and also finish if a handler has run.
 func (s *Server) admit(
 	ctx context.Context, method string, md metadata.MD, interrupt func(),
 ) (context.Context, *admission, error) {
@@ -113,7 +119,8 @@ func (s *Server) admit(
 	if principal != "" {
 		s.knownNetworks.Add(addr)
 	} else {
-		// if this exceeds the budget, the next read closes the connection
+		// The result can be ignored: if the budget is exceeded, the next read from the client
+		// closes the connection.
 		s.unauthenticated.cpu.Charge(addr, limit.CostCall)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -134,8 +141,8 @@ func (s *Server) admit(
 		a.streams = s.streams
 	}
 	var ok bool
-	// Reflection streams never look at the token, so only the timeout of unauthenticated calls ends
-	// them.
+	// Treat gRPC reflection streams as unauthenticated, so that they time out. Their handler never
+	// checks the token, so nothing else would end them.
 	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
 		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
 		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
@@ -149,7 +156,8 @@ func (s *Server) admit(
 	return context.WithValue(ctx, admissionKey{}, a), a, nil
 }
 
-// isLongPoll reports whether a unary method may wait for a change, and so counts as a stream.
+// isLongPoll reports whether a unary method may block until something changes. Such calls count
+// against the limit on open streams.
 func isLongPoll(method string) bool {
 	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName ||
 		method == hizov1.RotationService_Get_FullMethodName
@@ -206,29 +214,30 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		return s.admitStream(ctx, a)
 	case a.health:
 		a.timer.Stop()
-	case !a.timing: // further messages do not extend the timeout
+	case !a.timing: // start the timeout only once, so that further messages do not extend it
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			a.slot.Release() // a call without a slot cannot be evicted by new clients, which protects operators
+			// new clients evict calls to take their slots, so release the slot to protect this call
+			a.slot.Release()
 		}
 	}
 	return nil
 }
 
-// tokenAccepted is called when the gate accepts a token that was unknown when the call began. That
-// happens if the node learned of the login in between.
+// tokenAccepted is called when a token that was unknown at admission turns out to be valid. That
+// happens if this node learned of the login only after the call began.
 func (s *Server) tokenAccepted(ctx context.Context) {
 	if a, ok := admissionOf(ctx); ok && !a.health {
 		s.knownNetworks.Add(gate.ClientAddr(ctx))
 		a.releaseSlot()
-		_ = s.admitStream(ctx, a) // the handler sees the canceled context
+		_ = s.admitStream(ctx, a) // on failure, the call's context is canceled, which the handler notices
 	}
 }
 
-// admitStream takes one of the principal's stream slots, and cancels the stream when its token
-// becomes invalid. This is a fallback: most handlers detect an invalid token sooner and return a
-// better error.
+// admitStream takes one of the principal's stream slots, and arranges for the stream to be canceled
+// when the caller's token becomes invalid. That cancellation is a fallback: most handlers detect an
+// invalid token sooner and return a better error.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil

@@ -16,8 +16,8 @@ import (
 )
 
 // This file limits the resources that a connection holds apart from its calls: the connection slot,
-// and unread responses. A call ends when its response is queued. If the client never reads the
-// response, only closing the connection frees the memory.
+// and unread responses. A call ends as soon as its response is queued for sending, but the response
+// still uses memory. If the client never reads it, only closing the connection frees that memory.
 
 // clientListener wraps accepted connections so that a call can close its own connection.
 type clientListener struct {
@@ -50,7 +50,7 @@ type clientConn struct {
 	http bool // net/http serves this connection; set during the handshake
 
 	mu      sync.Mutex
-	pending []pendingResponse // unsent HTTP/2 responses; while there are any, a timer calls holdUnread
+	pending []pendingResponse // HTTP/2 responses that are not sent yet; holdUnread checks them periodically
 }
 
 func (c *clientConn) Close() error {
@@ -58,8 +58,8 @@ func (c *clientConn) Close() error {
 	return c.Conn.Close()
 }
 
-// LocalAddr returns an address that carries the connection, because gRPC exposes only the addresses
-// to a call.
+// LocalAddr returns an address that also holds a pointer to the connection. This is how a call
+// finds its connection, because gRPC gives handlers only the addresses.
 func (c *clientConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
 type connAddr struct {
@@ -67,12 +67,12 @@ type connAddr struct {
 	conn *clientConn
 }
 
-// unreadAfter is how long a response may stay unread before it needs a slot. Clients that read
-// promptly never compete for slots.
+// unreadAfter is how long a client may leave a response unread before its size counts against the
+// memory limit for unread responses. Clients that read promptly are never affected by that limit.
 const unreadAfter = time.Second
 
-// outgoing is a response that is being sent. It acts as the mem.BufferPool of its own buffer, so
-// that Put tells it when gRPC has sent or dropped the response.
+// outgoing is a response that is being sent. It acts as the mem.BufferPool of the response's
+// buffer, in order to learn when the response has been sent or dropped: gRPC then calls Put.
 type outgoing struct {
 	message proto.Message
 	call    *admission
@@ -81,7 +81,7 @@ type outgoing struct {
 	sent    chan bool
 }
 
-// outgoingOf wraps the response of a call for responseCodec.
+// outgoingOf wraps the response of a call in an *outgoing, which responseCodec marshals.
 func outgoingOf(ctx context.Context, response any) any {
 	message, isProto := response.(proto.Message)
 	call, admitted := admissionOf(ctx)
@@ -97,7 +97,8 @@ func outgoingOf(ctx context.Context, response any) any {
 // return smaller buffers to their pool.
 const smallResponse = 2 << 10
 
-// smallResponses holds zeroed buffers. gRPC's pool would zero another 4 KiB for each response.
+// smallResponses is a pool of zeroed buffers of smallResponse bytes. It is cheaper than gRPC's
+// default pool, which would zero a 4 KiB buffer for each response.
 var smallResponses = sync.Pool{New: func() any { return new(make([]byte, 0, smallResponse)) }}
 
 // Get implements mem.BufferPool.
@@ -121,7 +122,7 @@ func (o *outgoing) Put(b *[]byte) {
 	}
 }
 
-// begin starts the unreadAfter timer for a response of size bytes.
+// begin starts the timer after which a response of the given size in bytes counts as unread.
 func (o *outgoing) begin(size int) {
 	o.timer = time.AfterFunc(unreadAfter, func() { o.holdSlot(callSize+size, o.sent) })
 }
@@ -132,10 +133,10 @@ func (o *outgoing) end() {
 	close(o.sent)
 }
 
-// holdSlot holds a slot of size bytes until the response is sent or dropped. If no slot is
-// available, it closes the connection.
+// holdSlot counts the given number of bytes against the memory limit for unread responses, until
+// the response is sent or dropped. If the limit would be exceeded, it closes the connection.
 func (o *outgoing) holdSlot(size int, gone <-chan bool) {
-	refuse := func() {
+	reject := func() {
 		if o.conn.open.Err() == nil {
 			o.conn.end()
 			o.call.stop(gate.TooManyResponses)()
@@ -145,9 +146,9 @@ func (o *outgoing) holdSlot(size int, gone <-chan bool) {
 	if o.conn.open.Err() != nil {
 		return
 	}
-	slot, ok := o.call.unread.Take(o.call.client, size, refuse)
+	slot, ok := o.call.unread.Take(o.call.client, size, reject)
 	if !ok {
-		refuse()
+		reject()
 		return
 	}
 	defer slot.Release()

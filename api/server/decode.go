@@ -16,16 +16,18 @@ import (
 // enough: an empty list element takes two bytes on the wire, but about a hundred when decoded.
 
 const (
-	// maxElements bounds the list elements, map entries and nested messages of one request
-	// together. The largest valid requests have about 1,500.
+	// maxElements limits the total number of list elements, map entries and nested messages in one
+	// request. The largest valid requests have about 1,500.
 	maxElements = 4096
 	// elementSize is the memory reserved for each decoded element, in bytes.
 	elementSize = 512
-	// rawElementSize is the memory reserved for each element of a form or a Vault API request, most
-	// of which stay undecoded. It is small enough that any value within Limits.Value fits a
-	// principal's memory quota.
+	// rawElementSize is the memory reserved for each element of a web form or a Vault API request,
+	// in bytes. It is less than elementSize, because most of those elements are never decoded. It
+	// must be small enough that a principal's memory quota admits any secret value up to
+	// Limits.Value.
 	rawElementSize = 64
-	// maxHeaderLines bounds the headers of an HTTP request, so that callSize covers them.
+	// maxHeaderLines limits the number of header lines in an HTTP request, so that their memory
+	// stays within callSize.
 	maxHeaderLines = 100
 )
 
@@ -52,7 +54,8 @@ func admitHeaders(r *http.Request) error {
 	return admitElements(r.Context(), strings.Count(r.URL.RawQuery, "&"))
 }
 
-// reserveDecoded reserves size bytes for a decoded request, unless callSize covers them.
+// reserveDecoded reserves the given number of bytes of memory for a decoded request. It does
+// nothing for sizes up to callSize, because that much is already reserved for every call.
 func reserveDecoded(ctx context.Context, size int) error {
 	if a, ok := admissionOf(ctx); ok && size > callSize {
 		return a.reserve(ctx, size)
@@ -60,16 +63,19 @@ func reserveDecoded(ctx context.Context, size int) error {
 	return nil
 }
 
-// countProtoElements adds the elements of an encoded message to n, without allocating. It stops
-// above maxElements, which also bounds its recursion, and at malformed input, where the decoder
-// stops too.
+// countProtoElements counts the list elements, map entries and nested messages in an encoded
+// message, and returns that count plus n. It does not allocate. It stops once the total exceeds
+// maxElements, which also bounds its recursion. It also stops at malformed input, as the decoder
+// would.
 func countProtoElements(n int, wire []byte, message protoreflect.MessageDescriptor) int {
 	for len(wire) > 0 && n <= maxElements {
 		number, kind, tagSize := protowire.ConsumeTag(wire)
 		if tagSize < 0 {
 			break
 		}
-		if kind == protowire.StartGroupType { // no request uses protobuf groups, and skipping nested groups needs a deep stack
+		// reject protobuf groups: no request uses them, and skipping nested groups would need a
+		// deep stack
+		if kind == protowire.StartGroupType {
 			return maxElements + 1
 		}
 		size := protowire.ConsumeFieldValue(number, kind, wire[tagSize:])
@@ -87,14 +93,16 @@ func countProtoElements(n int, wire []byte, message protoreflect.MessageDescript
 			n = countProtoElements(n+1, content, field.Message())
 		case field.IsList() && field.Kind() != protoreflect.StringKind && field.Kind() != protoreflect.BytesKind:
 			n += max(1, len(content)) // packed numbers take at least one byte each
-		case field.IsList(), field.ContainingOneof() != nil: // each occurrence allocates
+		// the decoder allocates memory for each occurrence of such a field
+		case field.IsList(), field.ContainingOneof() != nil:
 			n++
 		}
 	}
 	return n
 }
 
-// countJSONElements returns an upper bound of the elements of a JSON text.
+// countJSONElements returns an upper bound on the number of array elements and object members in a
+// JSON text.
 func countJSONElements(text []byte) (n int) {
 	quoted := false
 	for i := 0; i < len(text); i++ {

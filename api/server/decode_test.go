@@ -74,9 +74,9 @@ func listPaths(message protoreflect.MessageDescriptor) (paths [][]protoreflect.F
 	return paths
 }
 
-// Decoding allocates no more than a small multiple of the request, plus what it has reserved: for
-// every list and map of every method, in both encodings. A request above maxElements is not decoded
-// at all.
+// Decoding a request allocates at most a small multiple of the request's size, plus the memory that
+// the decoder has reserved. The test checks this for every list and map of every method, in
+// protobuf and JSON. A request with more than maxElements elements is not decoded at all.
 func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 	tried := 0
 	try := func(input protoreflect.MessageDescriptor, path []protoreflect.FieldDescriptor, n int, json bool) {

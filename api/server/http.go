@@ -20,14 +20,16 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file implements the steps of every HTTP request: admission, reading the body, calling the
-// handler and writing the response. Each step takes its slots from the same pools as a gRPC call.
+// This file implements the steps of every HTTP request: admission control, reading the body,
+// calling the handler and writing the response. HTTP requests and gRPC calls share the same limits
+// on concurrency and memory.
 
 // route says how the requests to a path are served.
 type route struct {
-	method string // RPC whose slots and size limit apply; if empty, the limits of a small call apply
-	vault  bool   // tokens and errors use the format of Vault's API
-	web    bool   // the token is a cookie, and errors are plain text
+	// RPC method whose concurrency and size limits apply; if empty, the size limit is Limits.Small
+	method string
+	vault  bool // tokens and errors use the format of Vault's API
+	web    bool // the token is a cookie, and errors are plain text
 	serve  func(x *exchange, r *http.Request)
 }
 
@@ -38,7 +40,9 @@ func (s *Server) routeOf(r *http.Request) route {
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // "//v1/" is rejected, but in Vault's error format
+	// a path that starts with "//v1/" is rejected, but Vault clients need the error in Vault's
+	// format
+	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") {
 		return s.vaultRoute(path)
 	}
 	return route{serve: func(x *exchange, _ *http.Request) {
@@ -53,8 +57,9 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	defer x.release()
 	w.Header()["Cache-Control"] = []string{"no-store"}
 	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
-		// net/http hides whether the request also had a Content-Length, which a proxy may have
-		// used. Close the connection to prevent request smuggling (RFC 9112, section 6.1).
+		// Close the connection to prevent request smuggling (RFC 9112, section 6.1). The request
+		// may have had both Transfer-Encoding and Content-Length headers, which net/http does not
+		// report. A proxy could then disagree with net/http about where the request ends.
 		w.Header().Set("Connection", "close")
 	}
 	if err := x.run(r, to); err != nil {
@@ -80,19 +85,19 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 		return
 	}
 	x.Flush()
-	if unread { // many clients read the response only after sending the whole body
+	if unread { // many clients read the response only after sending their whole body, so drain the body
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
 		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
 	}
 }
 
-// maxDiscarded is how many bytes of a rejected request's body are drained. They count against an
-// unauthenticated client's budget like any other bytes.
+// maxDiscarded is how many bytes of a rejected request's body are read and discarded. They count
+// against an unauthenticated client's CPU budget like any other bytes.
 const maxDiscarded = 32 << 20
 
-// exchange is one HTTP request and its response. As an http.ResponseWriter, it buffers the response
-// until Flush or endStream. Only those two can block on the client, and they account for unread
-// bytes.
+// exchange is one HTTP request and its response. It implements http.ResponseWriter, and buffers the
+// response until Flush or endStream is called. Only those two methods can block on a slow client.
+// They count the unsent bytes against the memory limit for unread responses.
 type exchange struct {
 	w       http.ResponseWriter
 	s       *Server
@@ -109,8 +114,8 @@ type exchange struct {
 	err     error // error of the last Flush
 }
 
-// run admits the request, reads its body and calls the handler. It returns the status errors that
-// the handler could not write.
+// run admits the request, reads its body and calls the handler. If it fails and the handler has not
+// written an error response, it returns a gRPC status error, which the caller must write.
 func (x *exchange) run(r *http.Request, to route) (err error) {
 	s, begin := x.s, time.Now()
 	defer func() {
@@ -148,7 +153,9 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 		}
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	} else {
-		r.Body = http.NoBody // in HTTP/2, reading would wait for the client to end its stream, without a time limit
+		// The body is empty, so do not read it. In HTTP/2, a read would block for as long as the
+		// client keeps its stream open.
+		r.Body = http.NoBody
 	}
 	x.arrived = true
 	if err := s.requestArrived(ctx, call); err != nil {
@@ -157,7 +164,8 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	if len(body) > callSize {
 		err = s.authenticateLarge(ctx, call, to.method)
 	}
-	// The Vault API and web UI handlers decode the body themselves, as JSON and as a form.
+	// The Vault API handler decodes the body itself as JSON, and the web UI handler as a form.
+	// Reserve memory for that here.
 	if err == nil && to.vault {
 		err = reserveDecoded(ctx, countJSONElements(body)*rawElementSize)
 	} else if err == nil && to.web {
@@ -173,8 +181,8 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	return nil
 }
 
-// rejectedBody is a request body whose Read passes a status error to Config.Vault, which writes the
-// response.
+// rejectedBody replaces the body of a rejected request to the Vault-compatible API. Its Read method
+// returns the gRPC status error, so that the handler from Config.Vault writes the error response.
 type rejectedBody struct{ err error }
 
 func (b rejectedBody) Read([]byte) (int, error) { return 0, b.err }
@@ -194,7 +202,8 @@ func metadataOf(h http.Header, vault bool) metadata.MD {
 			md[m.key] = values
 		}
 	}
-	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // joining duplicate headers yields an invalid token
+	// If the header is repeated, joining its values produces an invalid token. That is intended.
+	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" {
 		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
 	}
 	return md
@@ -218,7 +227,8 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 			err = context.Cause(ctx)
 		}
 	}()
-	if ctx.Err() != nil { // the call was canceled before x.reading was set
+	// the call was canceled before x.reading was set, so interrupt would not unblock the read
+	if ctx.Err() != nil {
 		return nil, nil
 	}
 	size := most
@@ -307,8 +317,9 @@ func (x *exchange) Flush() {
 	}
 }
 
-// endStream leaves the rest of an HTTP/2 response to net/http, which sends it after the handler has
-// returned. After a Flush, the end of the stream would need a frame of its own.
+// endStream passes the rest of an HTTP/2 response to net/http without flushing it. net/http then
+// sends the data and the end-of-stream flag together, after the handler has returned. Flushing
+// would cost an extra frame for that flag.
 func (x *exchange) endStream() {
 	//nolint:staticcheck // The request's context ends with the handler. Only this channel tells when the stream has ended.
 	ended := x.w.(http.CloseNotifier).CloseNotify()
@@ -326,25 +337,26 @@ func (x *exchange) writePending() {
 	if len(x.pending) > 0 {
 		_, x.err = x.w.Write(x.pending)
 	}
-	if x.err == nil { // after an error, HTTP/2 may still read the buffer
+	if x.err == nil { // after an error, the HTTP/2 server may still be reading the buffer, so leave it alone
 		clear(x.pending) // the buffer may contain a secret value
 	}
 	x.pending = nil
 }
 
-// admitted returns the admission that is charged if the client does not read the response. A
-// rejected request counts as unauthenticated.
+// admitted returns the admission whose memory limit applies if the client does not read the
+// response. A request that was rejected has no admission, so it gets a placeholder with the limit
+// for unauthenticated clients.
 func (x *exchange) admitted() *admission {
 	if x.call != nil {
 		return x.call
 	}
-	addr := limit.AddrOf(x.conn.RemoteAddr()) // the rejection is already counted, but its response takes memory too
+	addr := limit.AddrOf(x.conn.RemoteAddr())
 	return &admission{
 		client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} },
 	}
 }
 
-// FlushError is Flush for http.ResponseController.
+// FlushError is like Flush, but returns the error. http.ResponseController uses it.
 func (x *exchange) FlushError() error {
 	x.Flush()
 	return x.err
@@ -372,8 +384,8 @@ func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 //go:embed openapi.json
 var openAPI []byte
 
-// serveOpenAPI serves the OpenAPI document, which needs no login. As with gRPC reflection, each
-// kilobyte is charged to an unauthenticated client's CPU budget.
+// serveOpenAPI serves the OpenAPI document, which needs no login. Each kilobyte that is sent counts
+// against the client's CPU budget, as it does for gRPC reflection.
 func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return

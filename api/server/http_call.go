@@ -27,8 +27,8 @@ type rpc struct {
 	stream  grpc.StreamHandler
 }
 
-// registerHTTP makes the methods of a service available over HTTP. It leaves out gRPC's reflection,
-// whose clients send streams.
+// registerHTTP makes the methods of a service available over HTTP. It skips client-streaming
+// methods; only the gRPC reflection service has any.
 func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 	add := func(name string, m *rpc) {
 		m.name, m.service = "/"+desc.ServiceName+"/"+name, service
@@ -52,7 +52,8 @@ type httpCall struct {
 	s      *Server
 	decode func(context.Context, proto.Message) error // decodes the HTTP request into the request message
 	header func(key, value string)                    // adds a header to the response
-	begun  func()                                     // may be nil; see request.NotifyWatchStarted
+	// called when a watch has been accepted (see request.NotifyWatchStarted); may be nil
+	begun func()
 }
 
 // Method implements grpc.ServerTransportStream.
@@ -71,11 +72,12 @@ func (c *httpCall) SetHeader(md metadata.MD) error {
 // SendHeader implements grpc.ServerTransportStream. The headers are sent with the first message.
 func (c *httpCall) SendHeader(md metadata.MD) error { return c.SetHeader(md) }
 
-// SetTrailer implements grpc.ServerTransportStream. No service has trailers.
+// SetTrailer implements grpc.ServerTransportStream. It does nothing, because no service sets
+// trailers.
 func (c *httpCall) SetTrailer(metadata.MD) error { return nil }
 
-// decodeRequest decodes the request. The size limit applies to its protobuf encoding, as in gRPC,
-// however short its JSON is.
+// decodeRequest decodes the request. As in gRPC, the size limit applies to the request's protobuf
+// encoding, even if the client sent a shorter JSON text.
 func (c *httpCall) decodeRequest(ctx context.Context, m any) error {
 	message := m.(proto.Message)
 	if err := c.decode(ctx, message); err != nil {
@@ -100,7 +102,9 @@ func (c *httpCall) checkResponse(m any) (proto.Message, error) {
 func (c *httpCall) runUnary(ctx context.Context) (proto.Message, error) {
 	out, err := c.unary(c.service, grpc.NewContextWithServerTransportStream(ctx, c), func(m any) error {
 		if err := c.decodeRequest(ctx, m); err != nil {
-			return c.s.finishCall(ctx, c.name, time.Now(), err) // the interceptor will not run
+			// Log and count the call here, because the interceptor that normally does so does not
+			// run if decoding fails.
+			return c.s.finishCall(ctx, c.name, time.Now(), err)
 		}
 		return nil
 	}, c.s.interceptUnary)

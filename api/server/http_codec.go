@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// codec is a connect.Codec for all methods, in JSON or binary protobuf. It defers decoding until
-// the method's handler has allocated the request message, so that a malformed body gets a reason
-// and is counted like any other error.
+// codec is a connect.Codec for all methods, in JSON or binary protobuf. Its Unmarshal only copies
+// the bytes, which are decoded later in the method's handler. That way, a malformed body gets a
+// Hizo error reason and is counted like any other error.
 type codec struct{ json bool }
 
 // Name implements connect.Codec.
@@ -31,7 +31,7 @@ func (c codec) Name() string {
 // Unmarshal implements connect.Codec. The destination must be an *encoded.
 func (c codec) Unmarshal(data []byte, into any) error {
 	*into.(*encoded) = encoded{data: bytes.Clone(data), json: c.json}
-	clear(data) // connect-go returns this buffer to a pool
+	clear(data) // data may contain a secret, and connect-go will reuse the buffer
 	return nil
 }
 
@@ -57,7 +57,7 @@ func (c codec) MarshalAppend(b []byte, v any) ([]byte, error) {
 	return protojson.MarshalOptions{EmitDefaultValues: true}.MarshalAppend(b, v.(proto.Message))
 }
 
-// encoded is a request as the client has sent it.
+// encoded is a request body that has not been decoded yet.
 type encoded struct {
 	data []byte
 	json bool
@@ -91,8 +91,9 @@ func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	return nil
 }
 
-// jsonError matches the part of a protojson error that quotes no value. protojson has no typed
-// errors; if its texts change, clients get a less precise message.
+// jsonError extracts the parts of a protojson error message that contain no field values, and so
+// are safe to return to the client. protojson has no typed errors, so the text must be matched. If
+// that text changes, clients get a less precise message.
 var jsonError = regexp.MustCompile(`^[^(]*(\(line \d+:\d+\)): (?:(unknown field|duplicate)(?: field| map key)? (?:("[\w.-]{1,64}")$)?|invalid value for (\w+) field (\w+):)?`)
 
 const base64Advice = "send standard base64 with padding, or send text in `text`, `passwordText` or `credentialText`"
@@ -123,7 +124,8 @@ func describeJSONError(err error) error {
 }
 
 // checkStrictBase64 rejects values and passwords that are not canonical, padded base64. protojson
-// also accepts unpadded base64, so it would silently store the text hunter2 as five other bytes.
+// also accepts unpadded base64. If a client sent the plain text "hunter2" by mistake, protojson
+// would silently decode it to five unrelated bytes.
 func checkStrictBase64(body []byte) error {
 	var values struct {
 		Fields, Set                   map[string]base64Text

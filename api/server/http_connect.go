@@ -25,10 +25,10 @@ import (
 
 // This file serves every method over the Connect protocol (https://connectrpc.com/docs/protocol).
 
-var errNoMethod = status.Error(codes.Unimplemented, "there is no such method: GET /openapi.json lists all paths")
+var errNoMethod = status.Error(codes.Unimplemented, "unknown method: GET /openapi.json lists all paths")
 
-// connectRoute returns the route of one method. It also accepts gRPC, from clients and proxies that
-// offer both HTTP/1.1 and HTTP/2.
+// connectRoute returns the route of one method. The route also accepts the gRPC protocol, because
+// gRPC clients and proxies that offer both HTTP/1.1 and HTTP/2 are served by net/http.
 func (s *Server) connectRoute(m *rpc) route {
 	types := []string{"application/json", "application/proto", "application/grpc", "application/grpc+proto"}
 	if m.stream != nil {
@@ -54,15 +54,16 @@ func (s *Server) connectRoute(m *rpc) route {
 		}
 		handler().ServeHTTP(x, r)
 		if x.status == 0 {
-			// this header is empty, and needed only when a compressed request is rejected
+			// Remove the empty Accept-Encoding header that connect-go adds. The header is needed
+			// only in a response that rejects a compressed request.
 			delete(x.Header(), "Accept-Encoding")
 		}
 	}}
 }
 
-// hasContentType reports whether the request has one of the given content types. It strips the
-// parameters from the header, because connect-go has its own codec for "json; charset=utf-8", which
-// drops unknown fields.
+// hasContentType reports whether the request has one of the given content types. It also removes
+// parameters such as charset from the request's header. Otherwise connect-go would use its own
+// codec for "json; charset=utf-8", and that codec ignores unknown fields.
 func hasContentType(r *http.Request, types []string) bool {
 	given := r.Header.Get("Content-Type")
 	if slices.Contains(types, given) {
@@ -77,7 +78,9 @@ func hasContentType(r *http.Request, types []string) bool {
 func (s *Server) connectHandler(m *rpc) http.Handler {
 	options := connect.WithHandlerOptions(
 		connect.WithCodec(codec{json: true}), connect.WithCodec(codec{}),
-		connect.WithCompression("gzip", nil, nil), // disable compression: it would bypass size limits, and compressed sizes would leak values
+		// disable compression: it would bypass size limits, and compressed sizes can leak secret
+		// values
+		connect.WithCompression("gzip", nil, nil),
 	)
 	if m.stream != nil {
 		return connect.NewServerStreamHandler(m.name,
@@ -105,9 +108,10 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 		}, options)
 }
 
-// abortIfOutcomeUnknown changes the error of a mutation that may have taken effect to the code
-// Aborted, which is HTTP 409. After a 500, curl and many libraries would retry automatically,
-// without the request ID.
+// abortIfOutcomeUnknown is for mutations that failed but may still have taken effect. It changes
+// their error code to Aborted, which is HTTP 409. The original code would be HTTP 500, which curl
+// and many libraries retry automatically. Such a retry lacks the request ID, so the mutation could
+// be applied twice.
 func abortIfOutcomeUnknown(err error) error {
 	st := status.Convert(err).Proto()
 	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {
@@ -116,8 +120,8 @@ func abortIfOutcomeUnknown(err error) error {
 	return status.ErrorProto(st)
 }
 
-// disableProxyBuffering tells nginx to forward each message at once. By default, it buffers until
-// the stream ends.
+// disableProxyBuffering tells an nginx proxy to forward each message at once. By default, nginx
+// buffers the response until the stream ends.
 func disableProxyBuffering(h http.Header) { h.Set("X-Accel-Buffering", "no") }
 
 // connectError converts a gRPC status error to a Connect error with the same code, message and

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// localConn calls this node's methods in-process, on behalf of an admitted HTTP request.
-// Config.Vault and Config.Web reach the services only through it.
+// localConn calls this node's methods in-process, on behalf of an admitted HTTP request. It is the
+// only way for the Vault-compatible API and the web UI to reach the services.
 type localConn struct{ s *Server }
 
 // serviceContext converts a caller's outgoing context to the incoming context of a service.
@@ -40,8 +40,9 @@ func (l localConn) serviceContext(ctx context.Context, method string) (context.C
 	return metadata.NewIncomingContext(ctx, md), nil
 }
 
-// decoderFor returns a decoder for httpCall that yields a copy of request, because services wipe
-// the values in their requests.
+// decoderFor returns a decode function for httpCall that gives the service a copy of the request.
+// The service must not get the caller's own message, because services wipe the secret values in
+// their requests.
 func decoderFor(request any) func(context.Context, proto.Message) error {
 	b, err := proto.Marshal(request.(proto.Message))
 	return func(ctx context.Context, into proto.Message) error {

@@ -8,7 +8,8 @@ import (
 // This file bounds the memory of HTTP/2 responses that clients do not read.
 
 // pendingResponse is a response that net/http sends after the handler has returned. Nearly all such
-// responses are sent immediately, so one timer per connection is enough.
+// responses are sent immediately, so one timer per connection is enough to detect those that are
+// not.
 type pendingResponse struct {
 	ended <-chan bool // receives one value when the stream has ended
 	call  *admission
@@ -17,7 +18,7 @@ type pendingResponse struct {
 }
 
 // isDone reports whether the stream has ended. It returns true only once, so the caller must then
-// drop the response.
+// stop tracking the response.
 func (a pendingResponse) isDone() bool {
 	select {
 	case <-a.ended:
@@ -27,7 +28,8 @@ func (a pendingResponse) isDone() bool {
 	}
 }
 
-// trackResponse counts a response as unread if it is not sent within unreadAfter.
+// trackResponse starts tracking a response. If the response is not sent within unreadAfter, it
+// counts against the memory limit for unread responses.
 func (c *clientConn) trackResponse(a pendingResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -37,7 +39,8 @@ func (c *clientConn) trackResponse(a pendingResponse) {
 	c.pending = append(slices.DeleteFunc(c.pending, pendingResponse.isDone), a)
 }
 
-// holdUnread takes a memory slot for each response that has been pending since holdUnread last ran.
+// holdUnread finds the responses that have been pending since it last ran, and counts them against
+// the memory limit for unread responses.
 func (c *clientConn) holdUnread() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,14 +26,14 @@ func (s *Server) vaultRoute(path string) route {
 	case path == "/v1/sys/health":
 		to.method = grpc_health_v1.Health_Check_FullMethodName
 	case !strings.HasPrefix(path, "/v1/sys/") && !strings.HasPrefix(path, "/v1/auth/"):
-		// the body may contain a secret value, so Put's size limit applies
+		// The body may contain a secret value, so apply the larger size limit of the Put method.
 		to.method = hizov1.SecretService_Put_FullMethodName
 	}
 	return to
 }
 
-// writeVaultError writes the error for a request that the handler of Vault's API has not responded
-// to.
+// writeVaultError writes an error response in Vault's format. It is used when the handler of the
+// Vault-compatible API has not responded itself.
 func writeVaultError(w http.ResponseWriter, err error) {
 	st, code := status.Convert(err), http.StatusBadRequest
 	switch {
@@ -45,7 +45,8 @@ func writeVaultError(w http.ResponseWriter, err error) {
 		code = http.StatusTooManyRequests
 		w.Header().Set("Retry-After", "1")
 	case st.Code() == codes.Internal:
-		// the handler panicked, possibly after a write; avoid a 5xx, which clients would retry
+		// The handler panicked, possibly after it changed a secret. Avoid a 5xx status, which
+		// clients would retry.
 		code = http.StatusConflict
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -24,7 +24,7 @@ import (
 // This file serves WatchService/Watch in two forms that curl can read: server-sent events and a
 // long poll.
 
-// Durations for which a long poll waits for an event, in seconds.
+// The default and the maximum time that a long poll waits for an event, in seconds.
 const (
 	defaultPollWait = 25
 	maxPollWait     = 300
@@ -68,7 +68,8 @@ func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 			}
 		}
 	}
-	// the header wins, because a reconnecting client reuses its original URL
+	// Prefer the Last-Event-ID header. A client that reconnects reuses its original URL, whose
+	// cursor is outdated.
 	q.cursor = cmp.Or(q.r.Header.Get("Last-Event-ID"), query.Get("cursor"))
 	req.Cursor = q.cursor
 	return nil
@@ -82,7 +83,7 @@ func (s *Server) watchCall(x *exchange, q *watchQuery, begun func()) *httpCall {
 }
 
 // serveEvents sends each message of a watch as a server-sent event (HTML Standard, section 9.2).
-// Its id is the cursor.
+// The event's ID is the message's cursor.
 func (s *Server) serveEvents(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return
@@ -120,7 +121,7 @@ func (s *Server) serveEvents(x *exchange, r *http.Request) {
 	})
 	cancel()
 	heartbeats.Wait()
-	if x.begun { // a watch ends only with an error
+	if x.begun { // the stream has started, so send the error that ended the watch as a final event
 		fmt.Fprint(x, "event: error\ndata: ")
 		defer fmt.Fprint(x, "\n\n")
 	}
@@ -129,8 +130,8 @@ func (s *Server) serveEvents(x *exchange, r *http.Request) {
 
 var errPolled = errors.New("the long poll is complete")
 
-// servePoll responds with the first watch message that has events or a position. On timeout, the
-// response has only a cursor.
+// servePoll serves a long poll. It responds with the first watch message that is not a heartbeat.
+// On timeout, the response has only a cursor.
 func (s *Server) servePoll(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return

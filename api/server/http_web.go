@@ -22,25 +22,28 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file serves the web UI's port. Its connections and requests share the admission control
-// pools of the API port.
+// This file serves the web UI's port. Its connections and requests count against the same limits as
+// those of the API port.
 
 // WebConfig enables the web UI.
 type WebConfig struct {
-	// Origin is the origin under which users reach all nodes, such as
-	// https://hizo.example.com:8443. Passkey signatures cover it.
+	// Origin is the web origin at which users reach the web UI on any node, such as
+	// https://hizo.example.com:8443. It is part of what a passkey signs.
 	Origin string
 	// Certificate is called for each TLS handshake. If it is nil, the port serves plain HTTP, to
 	// loopback clients only.
 	Certificate func() (*tls.Certificate, error)
-	// Handler returns the handler for all paths. The handler receives admitted requests with their
-	// bodies in memory. The gRPC connection calls this node's unary and server-streaming methods
-	// in-process. Each call needs the context of an admitted request, and carries only the
-	// context's outgoing metadata.
+	// Handler returns the HTTP handler for all paths of the web UI. Requests reach that handler
+	// after admission control, with their bodies already in memory.
+	//
+	// The connection argument calls this node's unary and server-streaming gRPC methods in-process.
+	// Each call must use the context of the HTTP request that is being served. Only that context's
+	// outgoing metadata is passed to the method.
 	Handler func(grpc.ClientConnInterface) http.Handler
 }
 
-// sessionCookie holds the token of a browser. The port reads it only for admission control.
+// sessionCookie is the name of the cookie that holds a browser's token. This package reads it only
+// for admission control.
 const sessionCookie = "__Host-hizo"
 
 // webPort is the part of a Server that browsers talk to.
@@ -56,7 +59,8 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		port: &sharedPort{conns: make(chan net.Conn), closed: make(chan struct{})},
 	}
 	if c.Certificate != nil {
-		w.port.config = &tls.Config{ // do not request a client certificate, because browsers would show a picker
+		// do not request a client certificate, because browsers would prompt the user to choose one
+		w.port.config = &tls.Config{
 			MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{"h2", "http/1.1"},
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate() },
 		}
@@ -102,7 +106,8 @@ func (w *webPort) dispatch(conn *clientConn, handshake time.Duration) bool {
 		_, _, err := w.port.ServerHandshake(conn)
 		return errors.Is(err, credentials.ErrConnDispatched)
 	}
-	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with a different configuration may have forwarded a remote client
+	// plain HTTP is for local clients only, but another node may have forwarded a remote client
+	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() {
 		return false
 	}
 	select {
@@ -117,7 +122,8 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 	to := route{web: true, serve: func(x *exchange, r *http.Request) {
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
-		if r.Method == http.MethodGet { // cancel GET requests on Shutdown, which would otherwise wait for event streams
+		// a GET may be an endless event stream, so cancel it when Shutdown begins
+		if r.Method == http.MethodGet {
 			defer context.AfterFunc(s.ctx, cancel)()
 		}
 		s.web.handler.ServeHTTP(x, r.WithContext(ctx))
@@ -126,7 +132,7 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 		}
 	}}
 	if r.Method == http.MethodPost {
-		// the body may contain a secret value, so Put's size limit applies
+		// The body may contain a secret value, so apply the larger size limit of the Put method.
 		to.method = hizov1.SecretService_Put_FullMethodName
 	}
 	s.serveRoute(w, r, to)
@@ -141,7 +147,8 @@ func sessionOf(r *http.Request) metadata.MD {
 	return md
 }
 
-// writeWebError writes the error for a request that the web UI's handler has not responded to.
+// writeWebError writes an error response in plain text. It is used when the web UI's handler has
+// not responded itself.
 func writeWebError(x *exchange, err error) {
 	if x.begun {
 		panic(http.ErrAbortHandler) // a truncated response must not look complete

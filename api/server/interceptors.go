@@ -32,7 +32,7 @@ const (
 )
 
 // grpcOptions returns the options of the gRPC server: the interceptors, and limits on every
-// resource that a client can make it hold.
+// resource that a client can consume.
 func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(handshake),
@@ -44,8 +44,9 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 		grpc.ConnectionTimeout(s.limits.Handshake),
 		grpc.MaxSendMsgSize(s.limits.MaxResponseSize()),
 		grpc.MaxConcurrentStreams(s.limits.Streams),
-		// The flow-control windows limit how many unread bytes a client may send. The connection
-		// window holds no memory itself, because gRPC replenishes it immediately.
+		// The flow-control windows limit how many unread bytes a client may send. Only the stream
+		// window limits memory, because gRPC replenishes the connection window as soon as data
+		// arrives.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(maxHeaders),
@@ -116,15 +117,16 @@ func (s *Server) reportPanic(method string, p any) error {
 			error
 			RuntimeError()
 		}](e); ok {
-			kind = r.Error() // runtime errors quote only numbers and types
+			kind = r.Error() // safe to log: runtime errors contain only numbers and type names
 		}
 	}
 	s.log.Error("a request panicked", "method", method, "panic", kind, "stack", string(debug.Stack()))
 	return apierror.New(hizov1.ReasonInternal)
 }
 
-// finishCall converts err to a status error, and logs and counts the call. Principals and resources
-// appear only in the audit log, and neither log contains requests or responses.
+// finishCall converts err to a status error, and logs and counts the call. It never logs the
+// principal or the resource, which belong in the audit log. Request and response bodies are not
+// logged anywhere.
 func (s *Server) finishCall(ctx context.Context, method string, begin time.Time, err error) error {
 	err = s.toStatusError(ctx, method, err)
 	s.metrics.observeRequest(method, status.Code(err), begin)
@@ -148,7 +150,7 @@ func (s *Server) toStatusError(ctx context.Context, method string, err error) er
 	}
 	e := apierror.From(err)
 	if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok && e.Reason == hizov1.ReasonCanceled {
-		e = why // this node canceled the call
+		e = why // this node canceled the call, so report the cause instead of a generic "canceled"
 	}
 	if e.Reason == hizov1.ReasonInternal && ctx.Err() == nil {
 		s.log.Error("a request failed", "method", method, "error", e.Cause)

@@ -11,8 +11,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// While there is no leader, calls wait for one. An election takes less than a second, and clients
-// would otherwise ask every node again and again. A call that waits has changed nothing yet.
+// While the cluster has no leader, calls wait for an election instead of failing. An election takes
+// less than a second, and failing would make clients poll every node. A waiting call has not
+// changed any state yet.
 
 // servedWithoutLeader reports whether every node can serve the method locally, without a leader.
 func servedWithoutLeader(method string) bool {
@@ -25,9 +26,10 @@ func servedWithoutLeader(method string) bool {
 	return !strings.HasPrefix(method, "/hizo.")
 }
 
-// waitForLeaderIfNeeded waits for a leader before a call's handler starts. Waiting later is not
-// possible, because a handler may wipe its request and so cannot run twice. If there is still no
-// leader afterward, the handler returns the error. A sealed node does not wait.
+// waitForLeaderIfNeeded waits for a leader before a call's handler starts. Running the handler
+// first and retrying it after an election is not possible, because handlers may wipe their request.
+// If the wait times out, the handler runs and returns the "no leader" error. A sealed node does not
+// wait.
 func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	if servedWithoutLeader(method) || s.node.TermBegun() {
 		return
@@ -41,12 +43,13 @@ func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	s.awaitLeader(ctx)
 }
 
-// deadlineMargin is how long before its deadline a waiting call fails with "no leader". After the
-// deadline, the client would have to report an unknown outcome for a change that was never tried.
+// deadlineMargin is how long before its deadline a waiting call fails with "no leader". If the
+// deadline passed first, the client would see only a timeout, and could not tell that its change
+// was never attempted.
 const deadlineMargin = 100 * time.Millisecond
 
-// awaitLeader waits until this node is the leader, or knows a leader that the client has not
-// reported as unreachable, for at most Limits.Wait.
+// awaitLeader waits, for at most Limits.Wait, until this node is the leader or knows the leader. It
+// ignores a leader that the client has reported as unreachable.
 func (s *Server) awaitLeader(ctx context.Context) {
 	var gone []string
 	if md, ok := metadata.FromIncomingContext(ctx); ok {

@@ -22,8 +22,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file reads request messages itself instead of leaving that to gRPC, which has one size limit
-// for all methods and starts reading before memory can be reserved for the message.
+// The code in this file reads request messages directly, instead of leaving that to gRPC. gRPC has
+// only one size limit for all methods, and it starts reading a message before the server can
+// reserve memory for it.
 
 // incoming is gRPC's transport-level stream, which gives access to a call's raw bytes.
 type incoming interface {
@@ -31,12 +32,12 @@ type incoming interface {
 	Read(n int) (mem.BufferSlice, error)
 }
 
-// readChunkSize is how many bytes are read at a time. It is small because a client may send each
-// byte in its own frame, which takes 50 times the memory until the chunk is complete.
+// readChunkSize is how many bytes are read at a time. It is small to limit memory use: a client may
+// send each byte in its own frame, and an incomplete chunk then takes 50 times its size in memory.
 const readChunkSize = 256
 
-// receive reads one request message of a call into m. If single is true, no further message may
-// follow.
+// receive reads one request message of a call into m. If the `single` argument is true, it fails if
+// the client sends another message.
 func (s *Server) receive(ctx context.Context, m any, single bool) error {
 	err := s.read(ctx, m)
 	if err == nil && single {
@@ -46,7 +47,8 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 			err = nil
 		}
 	}
-	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // the client's fault, so it is not logged
+	// a client error, so convert it to an error that is not logged
+	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		err = status.Error(codes.Internal, "the call ended before its message was complete")
 	}
 	if err != nil {
@@ -109,24 +111,26 @@ func (s *Server) read(ctx context.Context, m any) error {
 	return nil
 }
 
-// authenticateLarge is called before a request larger than callSize is decoded. All methods that
-// accept large requests need a login, so it returns the gate's error if the caller is not
-// authenticated. A token that admission control did not know is checked again, because this node
-// may be a follower, or may have just learned of the login.
+// authenticateLarge returns an error if the sender of a request larger than callSize is not
+// authenticated. All methods that accept such requests need a login, so the check can run before
+// the request is decoded. If admission control did not recognize the token, it is checked again
+// with WhoAmI. The token may still be valid, because this node may be a follower, or may have only
+// just learned of the login.
 func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
 	if a.authenticated || !request.IsLarge(method) {
 		return nil
 	}
 	if p, ok := peer.FromContext(ctx); ok {
-		// drop LocalAddr, because the WhoAmI response is not sent over the connection
+		// Omit LocalAddr, which marks the WhoAmI call as in-process. Its response is never sent to
+		// the client.
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr})
 	}
 	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	return err
 }
 
-// registrar registers services for gRPC and HTTP, and makes their unary handlers read requests with
-// receive.
+// registrar registers services for gRPC and HTTP, and makes their unary handlers read requests
+// through Server.receive.
 type registrar struct {
 	*grpc.Server
 	s *Server
@@ -151,19 +155,19 @@ func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	r.Server.RegisterService(&d, impl)
 }
 
-// readingStream makes a streaming handler read its requests with receive.
+// readingStream makes a streaming handler read its requests through Server.receive.
 type readingStream struct {
 	grpc.ServerStream
 	s      *Server
 	single bool
-	last   *outgoing // previous message; accessed only by the sending goroutine
+	last   *outgoing // the most recent response message; accessed only by the sending goroutine
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
 
 // SendMsg waits until the previous message was sent, so a stream has at most one unread message.
-// That message counts like any unread response, even after the stream has ended.
+// That message counts against the limit on unread responses, even after the stream has ended.
 func (r *readingStream) SendMsg(m any) error {
 	if r.last != nil {
 		select {
@@ -183,8 +187,9 @@ type publicStream struct {
 	work *limit.Budget
 }
 
-// SendMsg charges each kilobyte like one call, because a request of a few bytes can ask for the
-// descriptors of the whole API.
+// SendMsg charges the client's CPU budget for the size of the response: each kilobyte costs as much
+// as one call. Otherwise a tiny reflection request could cheaply fetch the descriptors of the whole
+// API.
 func (p publicStream) SendMsg(m any) error {
 	message, _ := m.(proto.Message)
 	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall

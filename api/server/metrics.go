@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// metrics count the requests of this node's clients. Label values come from fixed sets: principals,
-// paths and addresses appear only in the audit log.
+// metrics holds the Prometheus metrics for client requests. All label values come from fixed sets.
+// Principals, paths and addresses are never used as labels, and appear only in the audit log.
 type metrics struct {
 	requests *prometheus.CounterVec
 	methods  map[string]*methodMetrics // series by full method name; read-only after newMetrics

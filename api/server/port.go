@@ -21,8 +21,8 @@ import (
 )
 
 // sharedPort splits the connections on the client port between gRPC and net/http. It acts as gRPC's
-// transport credentials and as net/http's listener. A client that offers h2 but not http/1.1 stays
-// with gRPC's own transport, which is much cheaper.
+// transport credentials and as net/http's listener. A client that offers only h2 in ALPN, and not
+// http/1.1, is served by gRPC's own transport, which uses much less CPU than net/http.
 type sharedPort struct {
 	credentials.TransportCredentials
 	config *tls.Config
@@ -56,7 +56,8 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err := conn.Handshake(); err != nil {
 		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil &&
 			plainHTTP.Match(plain.RecordHeader[:]) {
-			_, _ = io.WriteString(raw, useTLS) // the handshake deadline bounds this write
+			// cannot block forever, because the handshake deadline is still set
+			_, _ = io.WriteString(raw, useTLS)
 		}
 		return nil, nil, err
 	}
@@ -81,9 +82,9 @@ func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
 	}}
 }
 
-// SetDeadline does nothing on a connection that net/http serves. gRPC clears the deadline after
-// dispatching the connection, which would remove the header timeout. net/http itself uses only
-// SetReadDeadline and SetWriteDeadline.
+// SetDeadline does nothing on a connection that net/http serves. gRPC calls SetDeadline to clear
+// the deadline after it hands a connection to net/http, which would cancel net/http's header
+// timeout. net/http is unaffected, because it uses only SetReadDeadline and SetWriteDeadline.
 func (c *clientConn) SetDeadline(t time.Time) error {
 	if c.http {
 		return nil
@@ -107,14 +108,15 @@ func (p *sharedPort) Close() error {
 	return nil
 }
 
-// Addr implements net.Listener. The connections come from several listeners.
+// Addr implements net.Listener. It returns an empty address, because the connections come from
+// several listeners.
 func (p *sharedPort) Addr() net.Addr { return &net.TCPAddr{} }
 
 // connKey is the context key for the *clientConn of an HTTP request.
 type connKey struct{}
 
-// unwrapConn returns the clientConn and the TLS layer of a connection that net/http serves. secure
-// is nil for plain HTTP.
+// unwrapConn returns the clientConn and the TLS layer of a connection that net/http serves. The TLS
+// layer is nil for plain HTTP.
 func unwrapConn(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
 	if secure, _ = conn.(*tls.Conn); secure != nil {
 		conn = secure.NetConn()
@@ -122,8 +124,8 @@ func unwrapConn(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
 	return conn.(*clientConn), secure
 }
 
-// httpServer is an http.Server that can wait for its handlers, because the node closes its state
-// after the API.
+// httpServer is an http.Server that can wait for its handlers to return. The node closes its store
+// after the API has stopped, so no handler may still be running then.
 type httpServer struct {
 	http.Server
 	running sync.RWMutex // read-locked by each running handler
@@ -135,12 +137,12 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 	h := &httpServer{Server: http.Server{
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
 		DisableGeneralOptionsHandler: true, // the "OPTIONS *" handler would bypass admission control
-		// discarded because an attacker could flood the log, and its lines quote requests
+		// Discard net/http's error log: an attacker could flood it, and its lines quote requests.
 		ErrorLog: log.New(io.Discard, "", 0),
-		// This timeout is only for net/http's own responses to malformed requests, which no
-		// exchange accounts for. In HTTP/2, each of them holds a goroutine while the client's
-		// flow-control window is closed. The handler clears the deadline, because it would cut off
-		// watches.
+		// WriteTimeout covers the responses that net/http itself sends to malformed requests. They
+		// bypass the memory limit for unread responses, and in HTTP/2 each holds a goroutine until
+		// the client reads it. The handler below clears the deadline for all other requests,
+		// because it would cut off long-lived watch streams.
 		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
@@ -149,8 +151,8 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			c, conn := unwrapConn(accepted)
-			// The peer has no LocalAddr, so outgoingOf does not wrap responses. For HTTP, the
-			// exchange accounts for unread responses instead.
+			// Leave LocalAddr unset, so that outgoingOf does not track the unread responses of this
+			// connection. The exchange type already tracks those of HTTP requests.
 			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{
 				Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn),
 			})

@@ -1,8 +1,8 @@
 // Package server serves the API over gRPC and HTTP. It has the listeners, TLS, admission control
 // (limits on connections, concurrent calls, memory and CPU time), the interceptors, and the mapping
-// of HTTP requests to RPCs. Rate limits per principal are in api/gate.
+// of HTTP requests to RPCs. Request rates are limited in api/ratelimit.
 //
-// The package knows no service: Config.Register adds them.
+// The package does not depend on any service. Config.Register adds the services.
 package server
 
 import (
@@ -44,15 +44,18 @@ type Config struct {
 	Logger *slog.Logger
 	Tracer gate.Tracer // nil disables tracing
 
-	// Register adds the services. New calls it once. Their methods are served over gRPC and HTTP.
+	// Register registers the services, whose methods are then served over both gRPC and HTTP. New
+	// calls Register once.
 	Register func(grpc.ServiceRegistrar, Environment)
 
-	// Vault returns the handler for the paths below /v1/; nil disables the Vault-compatible API.
-	// The handler receives admitted requests with their bodies in memory. The gRPC connection calls
-	// this node's methods in-process, and needs the context of an admitted request. A call carries
-	// the outgoing metadata, plus the request's token unless the metadata has its own. If an
-	// unauthenticated client sends a large body, reading the body fails with the status error that
-	// the handler should respond with.
+	// Vault returns the handler of the Vault-compatible API, for the paths below /v1/. If Vault is
+	// nil, that API is disabled. The handler receives requests that have passed admission control,
+	// with their bodies in memory. If an unauthenticated client sends a large body, reading the
+	// body fails with a gRPC status error. The handler should return that error to the client.
+	//
+	// The connection argument calls this node's gRPC methods in-process. Each call needs the
+	// context of an admitted request. The call carries the context's outgoing metadata, plus the
+	// request's token if the metadata contains no token.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil disables the web UI
@@ -94,19 +97,24 @@ type Server struct {
 	web           *webPort         // nil if disabled
 	connectErrors *connect.ErrorWriter
 
-	// bytes of messages that are being received, from authenticated and unauthenticated clients
+	// Memory limits for requests that are being received. Authenticated and unauthenticated clients
+	// have separate pools.
 	incoming, unauthenticatedIncoming *limit.Pool
-	// bytes of responses that their clients do not read
+	// Memory limits for responses that clients have not read yet. Authenticated and unauthenticated
+	// clients have separate pools.
 	unread, unauthenticatedUnread *limit.Pool
 
-	// slots of open streams, and of requests to the web UI, any of which may be a stream
+	// Limits on the number of open streams and of concurrent web UI requests. Any web UI request
+	// may turn out to be a stream.
 	streams, webRequests *limit.Pool
 
 	ctx  context.Context // canceled by Shutdown to end open streams and background work
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	localStreams sync.WaitGroup // goroutines of services that stream to an HTTP handler; each ends with its request
+	// localStreams tracks the goroutines that stream a service's responses to an HTTP handler. Each
+	// goroutine exits when its HTTP request ends.
+	localStreams sync.WaitGroup
 }
 
 // New returns a server. Call Shutdown to release it, even if it never served.
@@ -134,10 +142,7 @@ func New(c Config) *Server {
 	s.gate = gate.New(gate.Config{
 		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics,
 		KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
-		Limits: gate.Limits{
-			Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials,
-			Anonymous: c.Limits.Anonymous,
-		},
+		RateLimits: c.Limits.Rates,
 	})
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	port := newSharedPort(s.tlsConfig())
@@ -167,8 +172,8 @@ func New(c Config) *Server {
 	return s
 }
 
-// Serve serves clients on listener until Shutdown. It may be called for several listeners. Their
-// clients share the limits.
+// Serve serves clients on listener until Shutdown. It may be called for several listeners, which
+// then share the same limits.
 func (s *Server) Serve(listener net.Listener) error {
 	if err := s.grpc.Serve(s.limitListener(listener)); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
@@ -176,7 +181,7 @@ func (s *Server) Serve(listener net.Listener) error {
 	return nil
 }
 
-// limitListener applies the limits for connections.
+// limitListener wraps a listener to enforce the connection limit and the CPU budget.
 func (s *Server) limitListener(listener net.Listener) clientListener {
 	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRejected(addr, "", gate.CPUBudgetExceeded)
@@ -187,8 +192,8 @@ func (s *Server) limitListener(listener net.Listener) clientListener {
 	return clientListener{bounded, s}
 }
 
-// Shutdown cancels open streams, flushes the gate's counters to the audit log, and lets calls
-// finish until ctx is done.
+// Shutdown cancels open streams, writes the pending counts of rejected calls to the audit log, and
+// lets calls finish until ctx is done.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop() // ends the streams that GracefulStop would wait for
 	s.wg.Wait()

@@ -14,7 +14,7 @@ import (
 )
 
 // TestHooks exposes admission control to the tests of package api, which run the server with all
-// services. Only tests may use it. It does not bypass the gate.
+// services. Only tests may use it. It does not bypass authorization or auditing.
 type TestHooks struct{ s *Server }
 
 // HooksForTest returns the hooks of s.
@@ -23,8 +23,8 @@ func HooksForTest(s *Server) TestHooks { return TestHooks{s} }
 // Incoming returns the bytes reserved for the requests of authenticated clients.
 func (h TestHooks) Incoming() int { return h.s.incoming.Used() }
 
-// Begin admits an unauthenticated call from the given address. If whole is true, Begin also marks
-// the request as completely received.
+// Begin admits an unauthenticated call from the given address. If the `whole` argument is true,
+// Begin also marks the request as completely received.
 func (h TestHooks) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
 	ctx, err := h.s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}),
 		&tap.Info{FullMethodName: method})
@@ -42,7 +42,7 @@ func (h TestHooks) IsKnownNetwork(addr string) bool {
 // Unread returns the bytes reserved for the unread responses of authenticated clients.
 func (h TestHooks) Unread() int { return h.s.unread.Used() }
 
-// Methods are the full names of Hizo's own methods that gRPC serves.
+// Methods returns the full names of Hizo's own gRPC methods.
 func (h TestHooks) Methods() (names []string) {
 	for name := range h.s.metrics.methods {
 		if strings.HasPrefix(name, "/hizo.") {
@@ -52,8 +52,8 @@ func (h TestHooks) Methods() (names []string) {
 	return names
 }
 
-// InvokeAsPage calls any unary method as the web UI would, including those for which it has no
-// form.
+// InvokeAsPage calls a unary method as the web UI would. It can also call methods that the web UI
+// does not expose.
 func (h TestHooks) InvokeAsPage(
 	ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption,
 ) error {

@@ -9,8 +9,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// tlsConfig returns a TLS 1.3 configuration that serves the node's current certificate. Clients may
-// present a certificate. It grants nothing by itself: LoginCertificate looks up who owns its key.
+// tlsConfig returns a TLS 1.3 configuration that serves the node's current certificate. A client
+// certificate is optional, and grants nothing by itself. The client must still call
+// LoginCertificate, which looks up the owner of the certificate's key.
 func (s *Server) tlsConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -25,8 +26,9 @@ func (s *Server) tlsConfig() *tls.Config {
 }
 
 // verifyClient accepts the client certificates that can be used to log in: those of the cluster's
-// own CA, and X.509-SVIDs of a known trust domain. The leader verifies an SVID's chain at login,
-// because a follower or a sealed node can't authenticate the trust bundle in its state.
+// own CA, and X.509-SVIDs of a known trust domain. It does not verify an SVID's chain, because a
+// follower or a sealed node cannot check that its stored trust bundle is authentic. The leader
+// verifies the chain at login.
 func (s *Server) verifyClient(c tls.ConnectionState) error {
 	if len(c.PeerCertificates) == 0 {
 		return nil

@@ -82,8 +82,10 @@ func (h *handler) bySecretID(ctx context.Context, body object) (_ *hizov1.LoginR
 	switch reasonOf(err) {
 	case hizov1.ReasonUsed:
 		err = wire.Invalid("the secret id is used up: log in at auth/jwt, or make one for many logins with `hizo workload secret-id --uses`")
-	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid: // ReasonInvalid's message would quote a secret ID that was sent as role_id
-		err = wire.Invalid("invalid role or secret ID: role_id is the name of an enabled workload, and `hizo workload secret-id` makes its secret_id")
+	// Replace the original error message. It could quote role_id, and a client may have sent its
+	// secret ID in that field by mistake.
+	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid:
+		err = wire.Invalid("invalid role or secret ID: role_id is the name of an enabled workload, and `hizo workload secret-id` creates its secret_id")
 	}
 	return out, err
 }
@@ -133,7 +135,7 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 		return nil, err
 	}
 	token := wire.TokenOf(r.http)
-	if !self { // safe: anyone who knows a token could also send it in the header
+	if !self { // act as the token in the body; safe, because anyone who knows a token can use it
 		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 			return nil, err
 		}
@@ -172,8 +174,8 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, err
 	}.Lookup(time.Now()), nil
 }
 
-// renew renews a token, and responds with its actual remaining TTL. A TTL shorter than requested
-// tells the client to log in again.
+// renew renews a token, and responds with its actual remaining TTL. If that TTL is shorter than
+// requested, Vault clients know that they must log in again soon.
 func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Response, error) {
 	seconds, err := body.seconds("increment")
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -24,10 +25,12 @@ const lookup = "GET auth/token/lookup-self"
 
 func TestPasswordLoginAndItsToken(t *testing.T) {
 	t.Parallel()
-	c, alice := start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Minute, Burst: 20}}})
-	nobody := alice.as("")
-	nobody.want(`PUT auth/userpass/login/alice {"password":"wrong"}`, 400, "login failed")
-	login := nobody.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`,
+	c, alice := start(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
+		Self: limit.Rate{Every: time.Minute, Burst: 20},
+	}}})
+	anonymous := alice.as("")
+	anonymous.want(`PUT auth/userpass/login/alice {"password":"wrong"}`, 400, "login failed")
+	login := anonymous.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`,
 		`"SecurityEngineer"`).Auth
 	if login.Accessor == "" || strings.Contains(login.Token, login.Accessor) ||
 		!recorded(t, c, "login", "allowed", "") {
@@ -60,31 +63,32 @@ func TestPasswordLoginAndItsToken(t *testing.T) {
 func TestWorkloadLogins(t *testing.T) {
 	t.Parallel()
 	c, alice := start(t, apitest.Options{})
-	ctx, nobody, identities := t.Context(), alice.as(""), c.Engineer.Identities()
+	ctx, anonymous, identities := t.Context(), alice.as(""), c.Engineer.Identities()
 	must(identities.CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "train"}))
 
 	var tokens []string
 	for _, uses := range []uint32{1, 3} {
 		id := must(identities.CreateSecretID(ctx,
 			&hizov1.CreateSecretIDRequest{Workload: "train", Uses: uses})).GetSecretId()
-		nobody.want(`PUT auth/approle/login {"role_id":"other","secret_id":"`+id+`"}`, 400, "invalid role or secret ID")
+		anonymous.want(`PUT auth/approle/login {"role_id":"other","secret_id":"`+id+`"}`, 400,
+			"invalid role or secret ID")
 		login := `PUT auth/approle/login {"role_id":"train","secret_id":"` + id + `"}`
 		for range uses {
-			tokens = append(tokens, nobody.want(login, 200, `"policies":["workload"]`).Auth.Token)
+			tokens = append(tokens, anonymous.want(login, 200, `"policies":["workload"]`).Auth.Token)
 		}
-		nobody.want(login, 400, "--uses")
+		anonymous.want(login, 400, "--uses")
 	}
 	for _, token := range tokens {
-		nobody.as(token).want(lookup, 200, "auth/approle/login")
+		anonymous.as(token).want(lookup, 200, "auth/approle/login")
 	}
 	for _, grant := range must(identities.ListGrants(ctx, &hizov1.ListGrantsRequest{User: "alice"})).GetGrants() {
 		if strings.Contains(grant.GetAllows(), "3 of 3") {
 			must(identities.RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "alice", Grant: grant.GetName()}))
 		}
 	}
-	nobody.as(tokens[0]).want(lookup, 200)
-	for _, token := range tokens[1:] { // tokens are revoked together with their secret ID
-		nobody.as(token).want(lookup, 403)
+	anonymous.as(tokens[0]).want(lookup, 200)
+	for _, token := range tokens[1:] { // these tokens came from the secret ID that was just revoked
+		anonymous.as(token).want(lookup, 403)
 	}
 
 	ci, audience := issuertest.New(t), fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.ID)
@@ -97,9 +101,9 @@ func TestWorkloadLogins(t *testing.T) {
 	}}))
 	for mount, role := range map[string]string{"jwt": `"train"`, "kubernetes": `""`, "gitlab": "null"} {
 		const login = `PUT auth/%s/login {"role":%s,"jwt":%q}`
-		nobody.want(fmt.Sprintf(login, mount, role, ci.GitHub(audience, nil)), 200, `"role":"train"`)
-		nobody.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
-		nobody.want(fmt.Sprintf(login, mount, `"other"`, ci.GitHub(audience, nil)), 400)
+		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub(audience, nil)), 200, `"role":"train"`)
+		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
+		anonymous.want(fmt.Sprintf(login, mount, `"other"`, ci.GitHub(audience, nil)), 400)
 	}
 }
 

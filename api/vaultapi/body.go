@@ -13,13 +13,14 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// maxDepth bounds the nesting of a body.
+// maxDepth is the maximum nesting depth of a JSON request body.
 const maxDepth = 64
 
-// object is a JSON object. Structs are avoided, because encoding/json matches their fields
-// case-insensitively.
+// object is a JSON object. Bodies are not decoded into structs, because encoding/json matches
+// struct fields case-insensitively.
 //
-// The errors of encoding/json quote their input, so none of them is passed on.
+// Errors from encoding/json are never returned to the client, because they quote the input, which
+// may be secret.
 type object map[string]json.RawMessage
 
 // body parses the body as JSON, regardless of its content type. An empty body and null count as an
@@ -28,7 +29,7 @@ func (r request) body() (object, error) {
 	text, err := io.ReadAll(r.http.Body)
 	defer clear(text)
 	if err != nil {
-		return nil, err // admission control has rejected the body
+		return nil, err // the server enforces its limits on request bodies by failing the read
 	}
 	return parseObject(text)
 }
@@ -47,7 +48,7 @@ func parseObject(text []byte) (o object, _ error) {
 // duplicate names (RFC 7493, sections 2.1 and 2.3). It also enforces maxDepth.
 func checkLossless(text []byte) error {
 	var open []map[string]bool // member names seen so far, for each open object or array
-	var last []byte            // the last string, with its quotes
+	var last []byte            // the most recent JSON string, including its quotes
 	for i := 0; i < len(text); i++ {
 		switch text[i] {
 		case '{', '[':
@@ -76,8 +77,8 @@ func checkLossless(text []byte) error {
 	return nil
 }
 
-// leadingString returns the valid JSON string with which text begins, or nil if the string has a
-// lone surrogate.
+// leadingString returns the JSON string at the start of text, which must be valid JSON. It returns
+// nil if the string contains a lone surrogate.
 func leadingString(text []byte) []byte {
 	escaped := func(at int) rune {
 		if text[at] != '\\' || text[at+1] != 'u' {
@@ -101,7 +102,7 @@ func leadingString(text []byte) []byte {
 	return text[:i+1]
 }
 
-// unquote returns the text of a JSON string, and any other JSON value as it is written.
+// unquote decodes a JSON string. It returns any other JSON value unchanged.
 func unquote(value []byte) (text string) {
 	if isNull(value) || json.Unmarshal(value, &text) != nil {
 		return string(value)
@@ -149,7 +150,8 @@ func (o object) seconds(key string) (int64, error) {
 	return int64(d / time.Second), nil
 }
 
-// number reads a whole number, which may be in quotes.
+// number parses a non-negative integer, which may be in quotes. The `what` argument names the value
+// in the error message.
 func number(what string, value []byte) (uint32, error) {
 	n, err := strconv.ParseUint(unquote(value), 10, 32)
 	if err != nil {

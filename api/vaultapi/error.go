@@ -32,7 +32,8 @@ func reasonOf(err error) string { return infoOf(err).GetReason() }
 
 func messageOf(err error) string { return status.Convert(err).Message() }
 
-// wrongCAS reports whether a write has failed because another version is current.
+// wrongCAS reports whether a check-and-set write failed because the client expected a different
+// current version.
 func wrongCAS(err error) bool { return infoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
 
 // toVaultError maps an error to the HTTP status and message that Vault clients expect.
@@ -60,7 +61,9 @@ func toVaultError(err error) *wire.Error {
 		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
 			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
 		}
-	case reason == hizov1.ReasonUnknownOutcome: // the call was a read or a login, which is safe to retry
+	// A 503 makes clients retry. That is safe here, because this error only reaches this point for
+	// reads and logins. For writes, mutate has already replaced it.
+	case reason == hizov1.ReasonUnknownOutcome:
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
 		reason == hizov1.ReasonNotInitialized:
@@ -71,16 +74,16 @@ func toVaultError(err error) *wire.Error {
 	return e
 }
 
-// The number of retries of a mutation with an unknown outcome, and the pause between them. Each
-// attempt also waits for a leader.
+// How often, and after what pause, mutate retries a write whose outcome is unknown. Each attempt
+// also waits for a leader.
 const (
 	maxRetries = 3
 	retryPause = 100 * time.Millisecond
 )
 
 // mutate calls a mutating RPC with a new request ID. If the outcome is unknown, it retries with the
-// same ID. If no retry succeeds, it returns a 409, because a failed retry says nothing about the
-// first attempt.
+// same ID, so that the change is applied at most once. If all retries fail, the change may still
+// have taken effect. In that case mutate returns HTTP 409, which Vault clients do not retry.
 func mutate[In, Out any](
 	ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In,
 ) (Out, error) {
@@ -91,12 +94,12 @@ func mutate[In, Out any](
 	}
 	for n := 0; n < maxRetries && ctx.Err() == nil; n++ {
 		time.Sleep(retryPause)
-		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // success and a CAS mismatch both come from the state machine, so they are final
+		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // in both cases the outcome is now known
 			return out, err
 		}
 	}
 	return out, wire.Errorf(http.StatusConflict,
-		"outcome unknown: the request may or may not have taken effect; read the present state before you repeat it")
+		"outcome unknown: the request might have taken effect; read the current state before you retry")
 }
 
 // isOutcomeUnknown reports whether a call may have taken effect despite its error.

@@ -15,16 +15,17 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// Limits on the listing of one folder, because Vault's lists are not paginated.
+// Size limits for listing one folder. Vault's API has no pagination, so the whole list must fit in
+// one response.
 const (
 	maxKeys     = 100_000
-	maxKeyBytes = 2 << 20 // total bytes of the keys' full paths; equals the largest gRPC response
+	maxKeyBytes = 2 << 20 // total length of the keys' full paths; same as the gRPC response size limit
 )
 
-// jobHint is appended to the error for a caller who lacks permission to reveal.
+// jobHint is appended to the error when the caller lacks the reveal permission to read a secret.
 const jobHint = "a job gets its values from `hizo agent`, which serves this API too, or from `hizo run`"
 
-// kv serves the paths of KV version 2.
+// kv serves the paths of Vault's key/value secrets engine, version 2.
 func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	vault, kind, path, err := r.KV()
 	if err != nil {
@@ -103,7 +104,8 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		if gone := wire.Gone(versions, number); gone != nil {
 			return gone, nil
 		}
-		// The secret changed between the read and the lookup of its versions.
+		// The secret changed between the two calls above, and the version is no longer deleted or
+		// destroyed. Read it again.
 	}
 	return nil, wire.NotFound()
 }
@@ -132,7 +134,8 @@ func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Respons
 			return wire.Keys(folder, paths)
 		}
 		if last := paths[len(paths)-1]; last != after && len(last)+utf8.UTFMax <= name.MaxPath {
-			after = last + string(utf8.MaxRune) // skip the rest of that folder
+			// the page ended inside a subfolder, so start the next page after that subfolder
+			after = last + string(utf8.MaxRune)
 		}
 	}
 	return nil, wire.Invalid("the folder has more than %d names, or %d bytes of paths: `hizo secret list` shows them",
@@ -162,8 +165,8 @@ func (h *handler) changeVersions(ctx context.Context, r request, vault, path str
 	return h.ignoreNotFound(ctx, vault, err)
 }
 
-// ignoreNotFound drops a NotFound error for a secret, but still reports a vault that does not
-// exist.
+// ignoreNotFound returns nil if err is a NotFound error for a secret. It still returns an error if
+// the vault itself does not exist.
 func (h *handler) ignoreNotFound(ctx context.Context, vault string, err error) error {
 	if status.Code(err) != codes.NotFound {
 		return err
@@ -174,8 +177,8 @@ func (h *handler) ignoreNotFound(ctx context.Context, vault string, err error) e
 	return nil
 }
 
-// findVault returns an error unless the vault exists and the caller is allowed to list it. reason
-// goes into the audit record.
+// findVault returns an error unless the vault exists and the caller is allowed to list it. The
+// reason argument is stored in the audit record.
 func (h *handler) findVault(ctx context.Context, vault, reason string) error {
 	_, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1, Reason: reason})
 	return err

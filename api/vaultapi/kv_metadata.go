@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// configure accepts a mount's configuration without applying it, and notes the request in the audit
-// log.
+// configure handles a request to configure a KV mount. It validates and audits the settings, but
+// does not apply them.
 func (h *handler) configure(ctx context.Context, r request, vault string) error {
 	body, err := r.body()
 	if err != nil {
@@ -26,8 +26,8 @@ func (h *handler) configure(ctx context.Context, r request, vault string) error 
 	return h.findVault(ctx, vault, "config: "+note)
 }
 
-// putMetadata updates a secret's custom_metadata. A POST that contains the field replaces it, and a
-// PATCH merges it.
+// putMetadata updates a secret's custom_metadata. A POST that contains custom_metadata replaces the
+// stored entries. A PATCH merges its entries into them.
 func (h *handler) putMetadata(ctx context.Context, r request, vault, path string) error {
 	body, err := r.body()
 	if err != nil {
@@ -65,7 +65,7 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 }
 
 // checkSettings rejects settings that Hizo does not implement, if ignoring them could lose or
-// expose data. It returns a note for the audit record, which mentions an ignored max_versions.
+// expose data. It returns a note for the audit record, which says whether max_versions was ignored.
 func checkSettings(body object) (note string, err error) {
 	var most uint32
 	if value := body["max_versions"]; !isNull(value) {

@@ -15,11 +15,12 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// write is the body of a put or a patch.
+// write is the parsed body of a request that writes or patches a secret.
 type write struct {
-	data     object
-	cas      *uint32
-	retryKey string // set for check-and-set writes; the same for all requests with the same token
+	data object
+	cas  *uint32
+	// lets the server recognize a retried check-and-set write; derived from the caller's token
+	retryKey string
 }
 
 func parseWrite(r request) (w write, _ error) {
@@ -42,8 +43,9 @@ func parseWrite(r request) (w write, _ error) {
 	return w, err
 }
 
-// fieldsOf converts JSON members to fields: a string to its text, null to no bytes, and anything
-// else to its JSON text. jsonFields is sorted, so that a retried write yields an identical request.
+// fieldsOf converts JSON members to secret fields. A string becomes its text, null becomes an empty
+// value, and anything else becomes its JSON text. jsonFields names the fields that were not
+// strings. It is sorted, so that a retried write yields an identical request.
 func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 	fields = make(map[string][]byte, len(data))
 	for field, value := range data {
@@ -83,8 +85,8 @@ func (r request) checkMergePatch() error {
 	return nil
 }
 
-// patchTries bounds the read-modify-write attempts of a patch while the secret changes
-// concurrently.
+// patchTries is the maximum number of read-modify-write attempts for one patch. An attempt fails if
+// the secret changes concurrently.
 const patchTries = 10
 
 // patch applies a JSON merge patch (RFC 7396).
@@ -109,8 +111,9 @@ func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wi
 		"the secret kept changing, and the patch was not applied: try again")
 }
 
-// updateFor converts a patch to an UpdateRequest. Only object values must be merged with the old
-// value, which requires an audited reveal.
+// updateFor converts a merge patch to an UpdateRequest. If the patch sets a field to a JSON object,
+// that object must be merged with the field's old value. Only in that case does updateFor read the
+// secret, with an audited Reveal call.
 func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_ *hizov1.UpdateRequest, err error) {
 	req := &hizov1.UpdateRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, Lenient: true}
 	set := object{}
@@ -127,7 +130,10 @@ func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_
 			}
 			if w.cas == nil {
 				req.Cas = new(old.GetVersion())
-			} else if *w.cas > old.GetVersion() { // a future version could become current before the write
+				// The client expects a version newer than the one just read. If that version were
+				// created before this write, the write would succeed with a merge based on stale
+				// data.
+			} else if *w.cas > old.GetVersion() {
 				return nil, wire.Invalid("check-and-set parameter did not match the current version")
 			}
 		}

@@ -59,7 +59,8 @@ func newTreeDecoder(text []byte) treeDecoder {
 }
 
 // decode returns the next value: a tree for an object, and otherwise a json.RawMessage. If patch is
-// not nil, nested objects are decoded only where patch has an object too, and stay raw elsewhere.
+// not nil, a nested object is decoded only if patch has an object at the same position. Other
+// nested objects stay raw.
 func (d treeDecoder) decode(patch tree) any {
 	if next := bytes.TrimLeft(d.text[d.InputOffset():], ": \t\r\n"); !bytes.HasPrefix(next, []byte("{")) {
 		return d.decodeRaw()

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// status serves the status of this node. It drops the token that clients also send here, so that an
-// expired one does not fail the request.
+// status serves the status of this node. It ignores the client's token, so that an expired token
+// does not fail the request.
 func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) error {
 	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""),
 		&hizov1.StatusRequest{})
@@ -31,7 +31,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
 	if localAddr(ctx).Network() == transport.ForwardedNetwork {
-		s.Standby = true // only followers forward connections
+		s.Standby = true // the client connected to a follower, which forwarded the connection here
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {
 		s.Leader = "https://" + addr
@@ -40,8 +40,8 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 	return nil
 }
 
-// sys serves the lookup of the mount that holds a path. It never returns 404, which clients take to
-// mean KV version 1.
+// sys serves the endpoint that looks up which mount holds a path. It never returns 404, because
+// clients would conclude that the mount is KV version 1.
 func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	vault, ok := r.Mount()
 	if !ok || r.Verb != http.MethodGet {
@@ -55,7 +55,7 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	}
 	switch status.Code(err) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
-		return nil, wire.Denied("there is no such vault, or you have no permission in it; " + jobHint)
+		return nil, wire.Denied("vault not found, or you have no permission in it; " + jobHint)
 	}
 	return &wire.Response{Data: wire.Mount(vault)}, err
 }
@@ -79,8 +79,8 @@ func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 	return nil
 }
 
-// writeWithLegacyFields sends data both in the envelope's "data" and at the top level, where older
-// clients read it.
+// writeWithLegacyFields writes a response that contains the data twice: under "data", and at the
+// top level for older clients.
 func writeWithLegacyFields(w http.ResponseWriter, data wire.Object) {
 	resp := maps.Clone(data)
 	maps.Copy(resp, wire.Object{

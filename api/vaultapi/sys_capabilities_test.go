@@ -24,7 +24,8 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	c.Vault("theirs")
 	reader.want("GET sys/internal/ui/mounts/theirs/new", 403)
 
-	// `vault kv get -mount=ml db/main` asks about the vault alone.
+	// `vault kv get -mount=ml db/main` asks for the capabilities on the vault, without the secret's
+	// path.
 	for i, covered := range []string{
 		`resource == Hizo::Secret::"ml/db/main")`,
 		`resource in Hizo::Vault::"ml") when { resource.path like "db/*" }`,

@@ -1,9 +1,10 @@
-// Package vaultapi serves Vault's HTTP API by calling Hizo's services. It is stateless and makes no
-// access decisions: authorization, auditing and limits are those of the RPCs. docs/vault.md lists
-// the paths.
+// Package vaultapi serves HashiCorp Vault's HTTP API by translating each request into calls to
+// Hizo's gRPC services. It is stateless, and leaves authorization, auditing and limits to those
+// services. docs/vault.md lists the paths.
 //
-// Stock clients retry a write after any 5xx, without a request ID. A write that may have taken
-// effect therefore never gets a 5xx: see mutate.
+// Standard Vault clients retry a write after any 5xx response. They send no request ID, so a retry
+// could apply the write twice. A write that may have taken effect therefore never gets a 5xx (see
+// mutate).
 package vaultapi
 
 import (
@@ -20,20 +21,21 @@ import (
 
 // Options configures the Vault-compatible API.
 type Options struct {
-	// JWTMounts are further names for auth/jwt, such as "gitlab" for auth/gitlab/login.
+	// JWTMounts are additional mount names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect reports whether a follower should respond to requests at the given local address
-	// with a 307 to the leader, instead of a 503. It is meant for ports that do not forward
-	// connections to the leader. If Redirect is nil, followers never redirect.
+	// Redirect reports whether a follower should redirect requests that arrive at the given local
+	// address. If so, the follower responds with a 307 to the leader, and otherwise with a 503.
+	// Redirects are meant for ports that do not forward connections to the leader. If Redirect is
+	// nil, followers never redirect.
 	Redirect func(at net.Addr) bool
 }
 
 // New returns the handler with default options. See Options.New.
 func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
 
-// New returns the handler for the paths below /v1/. Each call on conn gets the context of an HTTP
-// request, and conn must make the call on behalf of that request's client. The caller must limit
-// the size of bodies and the time to read them.
+// New returns the handler for the paths below /v1/. The handler passes each HTTP request's context
+// to its RPCs on conn, and conn must use that context to act on behalf of the HTTP client. The
+// caller must limit the size of request bodies and the time to read them.
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
@@ -53,7 +55,7 @@ type handler struct {
 	policies  hizov1.PolicyServiceClient
 }
 
-// request is a request with its parsed URL.
+// request is an HTTP request together with its parsed method and URL.
 type request struct {
 	wire.Request
 	http *http.Request
@@ -69,7 +71,9 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	vaultErr := toVaultError(err)
 	if vaultErr.Status == http.StatusServiceUnavailable || vaultErr.Status == http.StatusConflict {
-		w.Header().Set("Connection", "close") // only new connections are forwarded to the next leader
+		// Make the client reconnect. The existing connection would keep going to the same node,
+		// while a new connection is forwarded to the current leader.
+		w.Header().Set("Connection", "close")
 	}
 	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil &&
 		h.redirect(localAddr(r.Context())) {
@@ -79,7 +83,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	wire.WriteError(w, vaultErr)
 }
 
-// localAddr is the address at which a request has arrived.
+// localAddr returns the local address at which a request arrived.
 func localAddr(ctx context.Context) net.Addr { return ctx.Value(http.LocalAddrContextKey).(net.Addr) }
 
 // serve writes the response, or returns an error.

@@ -129,12 +129,12 @@ func follower(c *apitest.Cluster) *clustertest.Node {
 // lossy is a node that commits a write but loses its result, as a deposed leader does.
 type lossy struct {
 	api.Node
-	lose, refuse *atomic.Bool // lose drops the next proposal's result; refuse rejects all later proposals
+	lose, reject *atomic.Bool // lose drops the next proposal's result; reject fails all later proposals
 }
 
 func (n lossy) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
 	lose := n.lose.Swap(false)
-	if !lose && n.refuse.Load() {
+	if !lose && n.reject.Load() {
 		return fsm.Result{}, &cluster.NotLeaderError{}
 	}
 	result, err := n.Node.ProposeAfter(ctx, cmd, enqueued)
@@ -146,21 +146,22 @@ func (n lossy) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func(
 
 func TestWriteThatMayHaveTakenEffectIsNo5xx(t *testing.T) {
 	t.Parallel()
-	var lose, refuse atomic.Bool
-	_, alice := start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return lossy{n, &lose, &refuse} }})
+	var lose, reject atomic.Bool
+	_, alice := start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return lossy{n, &lose, &reject} }})
 	lose.Store(true)
 	alice.want(`PUT ml/data/a {"data":{"k":"1"}}`, 200, `"version":1`)
 
 	const second = `PUT ml/data/a {"data":{"k":"2"},"options":{"cas":1}}`
 	lose.Store(true)
-	refuse.Store(true)
+	reject.Store(true)
 	alice.want(second, 409, "outcome unknown")
 	alice.want(`PUT ml/data/a {"data":{"k":"never proposed"}}`, 503)
-	refuse.Store(false)
+	reject.Store(false)
 	alice.want(second, 200, `"version":2`)
 	alice.want("GET ml/data/a", 200, `{"k":"2"}`, `"version":2`)
 
-	asJSON := func(id string) (status int, text, usedID string) { // the same rule holds for the Connect protocol
+	// the Connect protocol must not report such a write with a 5xx status either
+	asJSON := func(id string) (status int, text, usedID string) {
 		body := strings.NewReader(`{"vault":"ml","path":"a","text":{"k":"3"}}`)
 		req := must(http.NewRequestWithContext(t.Context(), "POST",
 			"https://"+alice.addr+hizov1.SecretService_Put_FullMethodName, body))

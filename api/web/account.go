@@ -14,8 +14,8 @@ func (h *handler) accountRoutes() {
 type accountView struct {
 	User  string
 	Keys  []*hizov1.Passkey
-	Added bool                   // the newest passkey is less than a minute old
-	Me    *hizov1.WhoAmIResponse // nil if a SecurityEngineer views another user
+	Added bool                   // whether the newest passkey was added in the last minute
+	Me    *hizov1.WhoAmIResponse // nil when a SecurityEngineer is viewing another user's account
 }
 
 func loadAccount(r *request) (page, error) {

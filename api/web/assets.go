@@ -17,8 +17,9 @@ var assetTypes = map[string]string{
 	".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// assetRoutes serves the files in assets/. Only these are compressed or cached, because the size of
-// a compressed page would leak its content.
+// assetRoutes serves the files in assets/. These static files are the only responses that are
+// compressed or cached. Pages are not compressed, because their compressed size could leak their
+// content.
 func (h *handler) assetRoutes() {
 	entries, _ := files.ReadDir("assets") // cannot fail: the directory is embedded
 	for _, entry := range entries {
@@ -30,7 +31,8 @@ func (h *handler) assetRoutes() {
 		tag := fmt.Sprintf(`W/"%.12x"`, sha256.Sum256(plain))
 		h.mux.HandleFunc("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", cmp.Or(assetTypes[path.Ext(entry.Name())], "text/plain; charset=utf-8"))
-			w.Header().Set("Cache-Control", "no-cache") // the next request may reach a node that runs another build
+			// always revalidate, because another node may run a different build
+			w.Header().Set("Cache-Control", "no-cache")
 			w.Header().Set("Vary", "Accept-Encoding")
 			w.Header().Set("ETag", tag)
 			switch {

@@ -22,7 +22,7 @@ func (h *handler) clusterRoutes() {
 const shownBackups = 5
 
 type clusterView struct {
-	Name               string // name that the user must type to confirm sealing
+	Name               string // cluster name, which the user must type to confirm sealing the cluster
 	Warnings           []string
 	Operator, Engineer bool
 	Tolerance          faultTolerance
@@ -62,10 +62,11 @@ func (k keyRow) When() string {
 type faultTolerance struct {
 	Voters, Needed int
 	Missing        []string
-	Spare          int // voters that can still fail; negative if quorum is lost
+	Spare          int // how many more voters can fail; negative if quorum is already lost
 }
 
-// faultToleranceOf counts a quarantined voter as missing, because it can't serve as the leader.
+// faultToleranceOf computes the fault tolerance of a cluster. It counts a quarantined voter as
+// missing, because such a node cannot become the leader.
 func faultToleranceOf(members []*hizov1.Member) (m faultTolerance) {
 	for _, member := range members {
 		if !member.Voter {
@@ -100,7 +101,7 @@ func loadCluster(r *request) (page, error) {
 	for _, m := range members.Members {
 		v.Members = append(v.Members, memberRow{m})
 	}
-	if !r.live { // listing backups reads every file, possibly from S3
+	if !r.live { // too slow for live updates: listing backups reads every backup file, possibly from S3
 		v.loadBackupsAndKeys(r)
 	}
 	return page{Title: "Cluster", Question: "Does it survive the next failure?", Data: v, Commands: []string{
@@ -110,7 +111,7 @@ func loadCluster(r *request) (page, error) {
 }
 
 func (v *clusterView) loadBackupsAndKeys(r *request) {
-	// An unreachable backup destination must not delay the list of members.
+	// Use a short timeout, so that an unreachable backup destination does not hold up the page.
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Second)
 	defer cancel()
 	backups, err := hizov1.NewBackupServiceClient(r.conn).ListBackups(ctx, &hizov1.ListBackupsRequest{After: new("")})
@@ -129,10 +130,10 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 	}
 }
 
-// noQuorumAdvice returns the advice to show when there is no leader. It includes the node's
-// warnings, which a session that the node already knows can read even without a leader.
+// noQuorumAdvice returns the advice to show when there is no leader. It includes this node's status
+// warnings, which the node can serve without a leader if it already knows the user's session.
 func (r *request) noQuorumAdvice() string {
-	text := "If this lasts, there is no majority: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
+	text := "If this persists, quorum is lost: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
 	status, _ := hizov1.NewClusterServiceClient(r.conn).Status(r.ctx, &hizov1.StatusRequest{})
 	for _, warning := range status.GetWarnings() {
 		text += " Warning: " + warning + "."

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// action handles a form. The browser may submit a form several times, always with the same request
-// ID.
+// action handles the submission of a form. The browser may retry a submission, and then sends the
+// same request ID.
 type action struct {
 	do     func(*request) (outcome, error)
 	public bool // accessible without a login
@@ -17,12 +17,13 @@ type action struct {
 
 // outcome is what the user sees after an action.
 type outcome struct {
-	Message  string    // text to show next to the form
-	Go       string    // a local path to navigate to; never taken from the request
-	Block    string    // a template to render next to the form
-	Data     any       // data for the Block template
-	Value    string    // secret value; sent only to the page's script, which shows it for 30 seconds
-	Ceremony *ceremony // WebAuthn ceremony that the script runs before resubmitting with the "passkey" field
+	Message string // text to show next to the form
+	Go      string // local path that the browser navigates to next; never taken from the request
+	Block   string // a template to render next to the form
+	Data    any    // data for the Block template
+	Value   string // secret value; sent only to the page's script, which shows it for 30 seconds
+	// WebAuthn ceremony that the script must run; it then resubmits the form with the result
+	Ceremony *ceremony
 }
 
 // ceremony is a WebAuthn ceremony for the browser to run. Exactly one field is set, to the options
@@ -39,7 +40,7 @@ type reply struct {
 	Reason   string    `json:"reason,omitempty"` // reason code of the error
 	Again    bool      `json:"again,omitempty"`  // the error is transient, so a retry may succeed
 	Go       string    `json:"go,omitempty"`
-	Tree     []any     `json:"tree,omitempty"` // see treeOf
+	Tree     []any     `json:"tree,omitempty"` // HTML to show, in the JSON form that treeOf produces
 	Value    string    `json:"value,omitempty"`
 	Ceremony *ceremony `json:"ceremony,omitempty"`
 	Expires  int64     `json:"expires,omitempty"` // session expiry, in Unix seconds
@@ -53,7 +54,8 @@ func (r *request) encode(out reply) []byte {
 	return b
 }
 
-// writeReply responds to the script. Errors are reported in the body, so the status is always 200.
+// writeReply sends a JSON reply to the page's script. The HTTP status is always 200, because errors
+// are reported in the body.
 func (r *request) writeReply(out reply) {
 	r.w.Header().Set("Content-Type", "application/json")
 	b := r.encode(out)
@@ -96,9 +98,11 @@ func (r *request) replyWith(out outcome) error {
 
 // outcomeView is the result page of a form that was submitted without JavaScript.
 type outcomeView struct {
-	Message  string
-	Block    template.HTML
-	Withheld bool // the result is a secret, which must not appear in the page source
+	Message string
+	Block   template.HTML
+	// whether the result is left out because it is a secret, which must not appear in the page
+	// source
+	Withheld bool
 	Back     string
 }
 

@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// responseTo sends a request to a web UI without a cluster, so a request that reaches an RPC
-// panics.
+// responseTo sends a request to a web UI that has no cluster behind it. A request that gets as far
+// as an RPC causes a panic.
 func responseTo(method, address string, header ...string) *httptest.ResponseRecorder {
 	w, r := httptest.NewRecorder(), httptest.NewRequest(method, address, nil)
 	for pair := range slices.Chunk(header, 2) {

@@ -15,9 +15,9 @@ func (h *handler) identityRoutes() {
 }
 
 const (
-	identityPeriod    = 30 * 24 * time.Hour // default period that the screen covers
+	identityPeriod    = 30 * 24 * time.Hour // how far back the Identity screen looks by default
 	identityLeases    = 100
-	identityRotations = 20 // maximum number of rotations whose progress is loaded; each costs one call
+	identityRotations = 20 // maximum number of rotations whose progress is shown; each needs one RPC
 )
 
 type identityView struct {
@@ -32,10 +32,11 @@ type identityView struct {
 
 	Given    []givenValue
 	GivenErr error
-	Partial  bool            // the Given list may be incomplete
-	Rotate   []exposedSecret // exposed secrets that are still valid, and that a rotation can revoke
-	Replace  []string        // exposed secrets that are still valid, and must be replaced manually
-	Rotated  []string        // exposed secrets that a rotation has revoked, except those in Rotate
+	Partial  bool            // whether Given may be incomplete
+	Rotate   []exposedSecret // secrets that the identity received and that a rotation can still invalidate
+	Replace  []string        // secrets that the identity received and that must be replaced manually
+	// secrets that were rotated after the identity received them, unless also in Rotate
+	Rotated []string
 }
 
 type givenValue struct {
@@ -49,8 +50,8 @@ type exposedSecret struct {
 }
 
 // Begun reports whether the secret's rotation is in progress or has failed. After an identity has
-// been stopped, the form preselects only these secrets, so that stopping it again does not rotate
-// secrets that the user deselected the first time.
+// been disabled, the form preselects only these secrets for rotation. That way, resubmitting the
+// form does not rotate secrets that the user deselected the first time.
 func (s exposedSecret) Begun() bool {
 	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
 }
@@ -110,7 +111,8 @@ func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatReque
 	for i, name := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {
 		s := exposedSecret{Name: name}
 		if vault, path, _ := strings.Cut(name, "/"); v.Identity.GetDisabled() && i < identityRotations {
-			// On error, the row still shows the value as valid.
+			// On an error, s.Rotation stays nil, and the screen shows the secret without its
+			// rotation progress.
 			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Get(r.ctx,
 				&hizov1.GetRotationRequest{Vault: vault, Path: path})
 		}
@@ -118,9 +120,9 @@ func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatReque
 	}
 }
 
-// stopIdentity stops an identity with a single RPC, so that one passkey signature covers all steps.
-// The screen derives the progress from the cluster's state, so every viewer sees the same progress,
-// even after a failover.
+// stopIdentity disables an identity and rotates the selected secrets. It uses a single RPC, so that
+// the user signs with their passkey only once. The screen reads the progress from the cluster's
+// state, so every viewer sees the same progress, even after a failover.
 func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]
@@ -131,7 +133,8 @@ func stopIdentity(r *request) (outcome, error) {
 	}, err
 }
 
-// identityCommand returns the command line that applies verb to user/NAME or workload/NAME.
+// identityCommand returns the CLI command "hizo user VERB NAME" or "hizo workload VERB NAME" for a
+// principal.
 func identityCommand(verb, principal string) string {
 	if name, ok := strings.CutPrefix(principal, "user/"); ok {
 		return command("hizo user "+verb, name)

@@ -3,7 +3,7 @@ package web
 import "github.com/hizo/hizo/api/hizov1"
 
 // linkRoutes registers the routes for one-time links. A link's code is in the URL fragment, which
-// browsers do not send, so the page's script submits the code in a form.
+// browsers do not send to the server. The page's script therefore submits the code in a form.
 func (h *handler) linkRoutes() {
 	h.screen("/link", screen{template: "link", public: true, load: func(*request) (page, error) {
 		return page{
@@ -17,8 +17,8 @@ func (h *handler) linkRoutes() {
 type linkView struct {
 	*hizov1.Link
 	Code string
-	Mine bool // the browser is logged in as the link's user
-	SSO  bool // an identity provider is configured
+	Mine bool // whether the browser is logged in as the user that the link is for
+	SSO  bool // whether single sign-on is configured
 }
 
 func openLink(r *request) (outcome, error) {

@@ -15,17 +15,21 @@ import (
 
 const (
 	minPause = time.Second // minimum time between two renders of a screen
-	// poll interval for changes outside the replicated state, such as an unreachable node
-	maxPause      = 3 * time.Second
-	backoffFactor = 20               // the pause is this multiple of the last render's duration, including queueing
+	// maxPause is how often an open screen is rendered again if the store does not change. This
+	// detects changes outside the replicated state, such as a node becoming unreachable.
+	maxPause = 3 * time.Second
+	// backoffFactor limits the load from slow screens. The pause after a render is this many times
+	// as long as the render took, including its time in the queue.
+	backoffFactor = 20
 	maxBackoff    = 10 * time.Second // upper limit of the pause computed with backoffFactor
 	heartbeat     = 10 * time.Second // keepalive interval; the script reconnects if a stream is idle for much longer
 	loadTimeout   = 10 * time.Second
 	maxRenders    = 2    // concurrent renders of live screens per node
-	maxAddress    = 1024 // maximum URL length in bytes, because the whole URL goes into the audit record
+	maxAddress    = 1024 // maximum URL length in bytes; limited because the whole URL is audited
 )
 
-// liveScreen is the state of one open screen. Between renders, it keeps only hashes.
+// liveScreen is the state of one screen that is open in a browser and receives live updates. It
+// stores hashes of the rendered parts instead of their content.
 type liveScreen struct {
 	screen
 	shown   [][sha256.Size]byte // hashes of the parts that were sent to the browser
@@ -33,9 +37,10 @@ type liveScreen struct {
 	sent    time.Time
 }
 
-// stream sends the live parts of a screen as server-sent events: first all, then those that have
-// changed. It writes one audit record. It stops when the session ends, when the user loses
-// permission to view the screen, or when this node loses leadership.
+// stream sends the live parts of a screen as server-sent events. It first sends all parts, and then
+// only those that change. The whole stream has one audit record. It stops when the session expires
+// or is revoked, when the user loses permission to view the screen, or when this node loses
+// leadership.
 func (r *request) stream(s screen) error {
 	if !s.live {
 		return errNoPage
@@ -58,7 +63,8 @@ func (r *request) streamUpdates(s *liveScreen) error {
 	var live *gate.LiveView
 	r.ctx, live = gate.WithLiveView(r.ctx, s.template, r.URL.RequestURI())
 	if !s.public {
-		_, err := onOwnStack(func() (any, error) { // writes the stream's audit record
+		// the first RPC with this context writes the stream's audit record
+		_, err := onOwnStack(func() (any, error) {
 			return hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
 		})
 		if err != nil {
@@ -85,8 +91,9 @@ func (r *request) streamUpdates(s *liveScreen) error {
 	}
 }
 
-// onOwnStack runs f in a new goroutine and waits for it. Policies and templates grow the stack,
-// which the long-lived goroutine of each open screen would otherwise keep.
+// onOwnStack runs f in a new goroutine and waits for it. Evaluating policies and rendering
+// templates grows a goroutine's stack. Doing that in a short-lived goroutine keeps the long-lived
+// goroutine of each open screen small.
 func onOwnStack[T any](f func() (T, error)) (out T, err error) {
 	panicked := make(chan any)
 	go func() {

@@ -23,11 +23,11 @@ import (
 // loadVaults loads a test screen that lists the vaults. It also makes a call that is denied, and
 // attempts a mutation.
 func loadVaults(r *request) (page, error) {
-	_, refused := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{})
+	_, rejected := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{})
 	_, _ = hizov1.NewAuthServiceClient(r.conn).Logout(client.WithRequestID(r.ctx, client.NewRequestID()),
 		&hizov1.LogoutRequest{})
 	list, err := hizov1.NewVaultServiceClient(r.conn).ListVaults(r.ctx, &hizov1.ListVaultsRequest{})
-	return page{Data: "audit " + reasonOf(refused) + list.String()}, err
+	return page{Data: "audit " + reasonOf(rejected) + list.String()}, err
 }
 
 // site is a node whose web UI includes the loadVaults screen, with a session for the
@@ -143,8 +143,8 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 			}
 		}
 	}
-	s.ask("GET", "/login") // /sso/start redirects to this page
-	s.ask("POST", "/link") // the script posts a link's code without user action
+	s.ask("GET", "/login") // another site can lead the browser here, through the redirect from /sso/start
+	s.ask("POST", "/link") // the page's script posts a link's code here without any user action
 	clock.Advance(6 * time.Minute)
 	s.Vault("later")
 	if got := s.ask("GET", "/"); got.StatusCode != http.StatusSeeOther {
@@ -199,9 +199,9 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 	}
 }
 
-// The login page is public, so its handler never looks at the session. Admission control still
-// counts its streams for the user whose cookie they carry, and ends them when that user is
-// disabled.
+// The login page is public, so its handler never looks at the session. But if an event stream of
+// that page carries a user's cookie, the stream still counts against that user's limit, and is
+// closed when the user is disabled.
 func TestStreamsOfTheLoginPageAreBoundedAndEnd(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil, func(c *api.Config) { c.Limits.WebRequests, c.Limits.TokenCheck = 6, 10*time.Millisecond })

@@ -30,16 +30,17 @@ func (h *handler) logRoutes() {
 }
 
 const (
-	logQuestion     = "What happened, and can I prove it?"
-	logPage         = 50
-	checkpointEvery = 10 // checkpoint interval in seconds; the default of cluster.Config.CheckpointEvery
+	logQuestion = "What happened, and can I prove it?"
+	logPage     = 50
+	// seconds between audit checkpoints; matches the default of cluster.Config.CheckpointEvery
+	checkpointEvery = 10
 )
 
 type logView struct {
 	Filter   url.Values
 	Records  []logRecord
 	LeftOut  uint64
-	Reached  int64  // Unix time back to which the log was searched
+	Reached  int64  // oldest point in the log that the search reached, in Unix seconds
 	Older    string // URL of the next page
 	Paged    bool
 	Archived bool
@@ -98,7 +99,7 @@ func loadLog(r *request) (page, error) {
 	case "all":
 		v.Filter.Set("show", show)
 	default:
-		req.ReleasesAndDenials, same = true, same+" --releases-and-refusals"
+		req.ReleasesAndDenials, same = true, same+" --releases-and-denials"
 	}
 	var err error
 	if req.Before, err = sequenceOf(r, "before"); err != nil {
@@ -108,7 +109,7 @@ func loadLog(r *request) (page, error) {
 	if reason := reasonOf(err); err != nil && reason != hizov1.ReasonInvalid && reason != hizov1.ReasonNotFound {
 		return page{}, err
 	}
-	v.Err = err // the filter is invalid; the screen keeps showing it so that the user can correct it
+	v.Err = err // if the filter is invalid, show the error next to it so that the user can correct it
 	v.LeftOut, v.Reached, v.Archived = found.GetSkipped(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
 	for _, record := range found.GetRecords() {
 		v.Records = append(v.Records, logRecord{record})
@@ -131,8 +132,10 @@ func sequenceOf(r *request, field string) (uint64, error) {
 
 type recordView struct {
 	Record logRecord
-	Proof  string // inclusion proof as JSON; empty until a checkpoint covers the record
-	Next   int64  // Unix time by which a checkpoint should cover the record
+	// proof that the record is in the audit log, as JSON; empty until a signed checkpoint covers
+	// the record
+	Proof string
+	Next  int64 // Unix time by which a checkpoint should cover the record
 }
 
 func loadRecord(r *request) (page, error) {
@@ -162,8 +165,8 @@ func proveRecord(r *request) (recordView, error) {
 	return recordView{Record: logRecord{proof.Record}, Proof: string(text)}, err
 }
 
-// unprovenRecord loads a record that no checkpoint covers yet. proveErr is the error that Prove
-// returned.
+// unprovenRecord loads an audit record that is too new to be covered by a signed checkpoint.
+// proveErr is the error that the Prove RPC returned for it.
 func unprovenRecord(r *request, proveErr error) (recordView, error) {
 	sequence, _ := sequenceOf(r, "sequence") // proveRecord has already validated the sequence number
 	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx,

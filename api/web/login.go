@@ -14,8 +14,8 @@ type loginView struct {
 	SSO    bool
 }
 
-// loadLogin requests the status without the session. It therefore shows only what any
-// unauthenticated client can see, and writes no audit record.
+// loadLogin loads the login screen. It requests the cluster status without the session token, so it
+// shows only what an unauthenticated client can see, and writes no audit record.
 func loadLogin(r *request) (page, error) {
 	status, err := hizov1.NewClusterServiceClient(r.conn).Status(r.Context(), &hizov1.StatusRequest{})
 	view := loginView{Status: status, Me: r.me}

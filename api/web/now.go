@@ -14,17 +14,20 @@ func (h *handler) nowRoutes() {
 // nowPipelines is the number of pipelines that the start screen lists.
 const nowPipelines = 12
 
-// nowTopics maps the kinds in hizov1.GetOverviewResponse to display names.
+// nowTopics maps each kind of item in hizov1.GetOverviewResponse to its display name.
 var nowTopics = map[string]string{
-	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines", "shares": "operators' shares",
-	"backup": "backups", "sink": "audit sinks", "refusals": "refusals",
+	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines",
+	"shares": "key holders' shares",
+	"backup": "backups", "sink": "audit sinks", "denials": "denials",
 }
 
 type nowView struct {
 	*hizov1.GetOverviewResponse
-	Lines       []nowLine
-	Topics      []string
-	Looked      int64 // Unix seconds, rounded down to the minute to avoid needless live updates
+	Lines  []nowLine
+	Topics []string
+	// time of the overview in Unix seconds; rounded down to the minute to avoid needless live
+	// updates
+	Looked      int64
 	Pipelines   *hizov1.ListPipelinesResponse
 	PipelineErr error
 }
@@ -32,7 +35,7 @@ type nowView struct {
 type nowLine struct {
 	*hizov1.GetOverviewResponse_Item
 	Label   string
-	Address string // URL of the item's screen; empty if the item has only a command
+	Address string // URL of the screen for this item; empty if there is only a CLI command for it
 }
 
 func loadNow(r *request) (page, error) {
@@ -60,8 +63,8 @@ func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
 		return nowLine{item, item.Name, link("/secret", "name", item.Name) + "#rotation"}
 	case "pipeline":
 		return nowLine{item, item.Name, link("/pipeline", "name", item.Name)}
-	case "refusals":
-		return nowLine{item, "Refusals of " + item.Name, link("/log", "principal", item.Name, "show", "denied")}
+	case "denials":
+		return nowLine{item, "Denials of " + item.Name, link("/log", "principal", item.Name, "show", "denied")}
 	case "node":
 		return nowLine{item, "Node " + item.Name, "/cluster"}
 	case "backup":
@@ -69,7 +72,7 @@ func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
 	case "lease":
 		return nowLine{item, "Lease of " + item.Name, ""}
 	case "shares":
-		return nowLine{item, "Operators' shares", ""}
+		return nowLine{item, "Key holders' shares", ""}
 	}
 	return nowLine{item, "Change " + item.Name, ""}
 }

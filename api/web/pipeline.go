@@ -29,7 +29,8 @@ type pipelineView struct {
 	Name, Me string
 	Engineer bool
 
-	// Asked holds the form values that a grant request link prefills.
+	// Asked holds the values that prefill the form for granting access. They come from the query
+	// parameters of a link created by the Ask method.
 	Asked struct{ Variable, Reference, User string }
 }
 
@@ -49,8 +50,9 @@ func loadPipeline(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	// Anyone can craft a grant request link, so the link may prefill only one plain name. A
-	// composition (text with embedded references) could hide a second reference.
+	// Anyone can craft a link that prefills the form, so accept only a single reference or variable
+	// name. Text with embedded references is ignored, because it could hide a second reference from
+	// the user who approves the form.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(
@@ -64,14 +66,15 @@ func loadPipeline(r *request) (page, error) {
 		v.Asked.User = ask
 	}
 	return page{
-		Title: "Pipeline " + v.Name, Question: "What will my next run get, and if something is refused, why?", Data: v,
+		Title: "Pipeline " + v.Name, Question: "What will my next run get, and if something is denied, why?", Data: v,
 		Commands: []string{
-			command("hizo pipeline check", v.Name), command("hizo pipeline env set", v.Name, "NAME=sealed"),
+			command("hizo pipeline check", v.Name), command("hizo pipeline env set", v.Name, "NAME=encrypted"),
 		},
 	}, nil
 }
 
-// Ask returns a link that shows a SecurityEngineer a prefilled form for a missing grant.
+// Ask returns a link that a user can send to a SecurityEngineer to request missing access. The link
+// opens a prefilled form.
 func (v *pipelineView) Ask(missing string) string {
 	return link("/pipeline", "name", v.Name, "ask", missing)
 }
@@ -92,28 +95,30 @@ func (*pipelineView) SecretOf(source string) string {
 	return ref.Resource.String()
 }
 
-// Seal returns the shell command that encrypts a value for a variable.
-func (v *pipelineView) Seal(variable string) string {
+// EncryptCommand returns the shell command that encrypts a value for a variable.
+func (v *pipelineView) EncryptCommand(variable string) string {
 	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo pipeline encrypt",
 		"--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
-// pipelineDeclare declares an encrypted variable. Adding a variable name counts as a grant, which a
-// PipelineOwner cannot make, so a PipelineOwner gets a link to send to a SecurityEngineer.
+// pipelineDeclare adds an encrypted variable to a pipeline. A new variable name requires the
+// pipeline.grant permission. A PipelineOwner lacks that permission, and is shown a link to send to
+// a SecurityEngineer instead.
 func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 	v := newPipelineView(r, p)
 	v.Asked.Variable = r.get("variable")
-	out, err := pipelineSet(r, p, &hizov1.PipelineVariable{Name: v.Asked.Variable, Encrypted: r.get("sealed")})
+	out, err := pipelineSet(r, p, &hizov1.PipelineVariable{Name: v.Asked.Variable, Encrypted: r.get("encrypted")})
 	switch {
 	case !v.Engineer && reasonOf(err) == hizov1.ReasonPermissionDenied && pipelineLacks(r, p, v.Asked.Variable):
 		return outcome{Block: "pipeline-ask", Data: v}, nil
-	case err == nil && r.get("sealed") == "":
-		out.Block, out.Data = "pipeline-seal", v
+	case err == nil && r.get("encrypted") == "":
+		out.Block, out.Data = "pipeline-encrypt", v
 	}
 	return out, err
 }
 
-// pipelineLacks reports whether a pipeline is known to have no variable of this name.
+// pipelineLacks reports whether a pipeline has no variable with the given name. It returns false if
+// the pipeline cannot be loaded.
 func pipelineLacks(r *request, p name.PipelineName, variable string) bool {
 	have, err := hizov1.NewPipelineServiceClient(r.conn).GetPipeline(r.ctx,
 		&hizov1.GetPipelineRequest{Vault: p.Vault, Name: p.Name})

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	errNoPage    = apierror.NotFound("There is no such page.")
+	errNoPage    = apierror.NotFound("Page not found.")
 	errNoSession = apierror.New(hizov1.ReasonUnauthenticated)
 )
 
@@ -29,7 +29,8 @@ func statusOf(err error) *status.Status {
 
 // errorMessage returns the message to show for err, or "" for nil.
 func errorMessage(err error) string {
-	if reasonOf(err) == hizov1.ReasonNotLeader { // the default message assumes a client that can choose a node, which a browser cannot
+	// the default message tells the client to use another node, which a browser cannot do
+	if reasonOf(err) == hizov1.ReasonNotLeader {
 		return "The leader is changing. If this lasts, no majority of the nodes is running: tell an operator."
 	}
 	return statusOf(err).Message()
@@ -55,7 +56,8 @@ func isTransient(err error) bool {
 		hizov1.ReasonOverloaded, hizov1.ReasonCanceled:
 		return true
 	case hizov1.ReasonSealed:
-		return infoOf(err)[hizov1.InfoSealedBy] == "" // the nodes may be unsealing each other
+		// If no user sealed the cluster on purpose, the nodes may be about to auto-unseal.
+		return infoOf(err)[hizov1.InfoSealedBy] == ""
 	}
 	return statusOf(err).Code() == codes.DeadlineExceeded
 }
@@ -69,7 +71,9 @@ type problemView struct {
 // fail writes an error response.
 func (r *request) fail(err error) {
 	if isTransient(err) {
-		r.w.Header().Set("Connection", "close") // only new connections are forwarded to the next leader
+		// Make the browser reconnect. The existing connection would keep going to the same node,
+		// while a new connection is forwarded to the current leader.
+		r.w.Header().Set("Connection", "close")
 	}
 	if _, fromService := status.FromError(err); !fromService && reasonOf(err) == hizov1.ReasonInternal {
 		r.h.Logger.Error("a web UI request failed", "route", r.Pattern, "error", err)

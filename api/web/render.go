@@ -99,8 +99,8 @@ func (r *request) writePage(code int, name string, p page) error {
 	return nil
 }
 
-// link returns a local URL. path must be a constant. pairs are the names and values of query
-// parameters; empty values are left out.
+// link returns a local URL. The path must be a constant. The remaining arguments are alternating
+// names and values of query parameters. Parameters with empty values are omitted.
 func link(path string, pairs ...string) string {
 	query := url.Values{}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -122,12 +122,12 @@ func queryOf(query url.Values) string {
 
 var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
-// shellQuotes escapes text for single quotes. Backslashes go outside the quotes too, because fish
-// interprets them inside.
+// shellQuotes escapes text for use inside single quotes. Backslashes are escaped too, because the
+// fish shell interprets them even inside single quotes.
 var shellQuotes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
 
-// replaceInvisible replaces a non-printing character. Quoting is not enough: a terminal treats a
-// pasted control character as a keystroke.
+// replaceInvisible maps a non-printing character to U+FFFD. Shell quoting is not enough for such
+// characters, because a terminal treats a pasted control character as a keystroke.
 func replaceInvisible(c rune) rune {
 	if !unicode.IsGraphic(c) && c != '\n' {
 		return unicode.ReplacementChar
@@ -135,8 +135,8 @@ func replaceInvisible(c rune) rune {
 	return c
 }
 
-// command formats a command for a POSIX shell. Users paste it, so each argument is quoted: it may
-// come from stored text or from a link.
+// command formats a command for users to paste into a POSIX shell. Arguments are quoted as needed,
+// because they may come from untrusted stored text or from a link.
 func command(start string, args ...string) string {
 	words := []string{start}
 	for _, arg := range args {

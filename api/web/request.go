@@ -25,10 +25,12 @@ type request struct {
 	ctx  context.Context        // context for RPCs; carries the session token and the form's request ID
 	id   uuid.UUID              // request ID of the form; zero if there is none
 	me   *hizov1.WhoAmIResponse // logged-in user, or nil
-	live bool                   // the request is a live update of an open screen, not a user action
+	// whether this is an automatic update of an open screen, rather than a user action
+	live bool
 
-	// unattended is true for requests that must not extend the session. These include requests that
-	// need no login, because a link on another site can trigger them.
+	// unattended is true if the request may not come from a user action, and so must not extend the
+	// session. Requests for public pages count as unattended, because another site can trigger
+	// them.
 	unattended bool
 }
 
@@ -36,13 +38,15 @@ type request struct {
 // caller can show the error.
 func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request, error) {
 	r := &request{Request: in, h: h, w: w, conn: h.conn, ctx: in.Context()}
-	// Parsing a multipart form could write values to temporary files.
+	// Reject multipart forms, because parsing them could write secret values to temporary files.
 	if strings.Contains(strings.ToLower(in.Header.Get("Content-Type")), "multipart/") || in.ParseForm() != nil {
 		return r, invalid("The request is too large or malformed. Use the command line for large values.")
 	}
 	r.live = in.Method == http.MethodGet && in.Header.Get("Accept") == "text/event-stream"
 	md := r.credentials()
-	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil { // a GET has no request ID, so the gate rejects any mutation that it causes
+	// Read the request ID only from a POST body. Every mutation needs a request ID, so a GET
+	// request can never change anything.
+	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil {
 		r.id = id
 		md.Set(hizov1.MetaRequestID, id.String())
 	}
@@ -53,14 +57,14 @@ func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request,
 // get returns a form field or query parameter, without surrounding white space.
 func (r *request) get(name string) string { return strings.TrimSpace(r.Form.Get(name)) }
 
-// hasRole reports whether the user has one of the roles. It only selects what the UI shows; the
-// gate enforces permissions.
+// hasRole reports whether the user has one of the roles. The result only decides what the UI shows.
+// The services enforce permissions.
 func (r *request) hasRole(roles ...string) bool {
 	return slices.ContainsFunc(r.me.GetRoles(), func(role string) bool { return slices.Contains(roles, role) })
 }
 
-// wantsJSON reports whether the request comes from the script, which expects a reply instead of a
-// page.
+// wantsJSON reports whether the request comes from the page's script, which expects JSON instead of
+// HTML.
 func (r *request) wantsJSON() bool { return r.Header.Get("Accept") == "application/json" }
 
 // navigateTo responds with a small page that loads a local URL. A redirect would not work: if the

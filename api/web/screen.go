@@ -11,7 +11,7 @@ import (
 type screen struct {
 	template string
 	load     func(*request) (page, error)
-	live     bool // elements with data-live update automatically; see live.go
+	live     bool // whether elements with a data-live attribute update automatically (live.go)
 	public   bool // accessible without a login
 }
 
@@ -21,11 +21,11 @@ type page struct {
 	Question string   // subtitle of the page
 	Commands []string // equivalent CLI commands
 	Data     any      // data for the screen's template
-	Script   string   // an additional script in assets/
+	Script   string   // file name of an extra script in assets/ that the page loads
 }
 
-// screen registers a screen. Depending on the Accept header, its path serves HTML, a JSON tree for
-// the script, or a stream of changes.
+// screen registers a screen at a path. Depending on the Accept header, the path serves an HTML
+// page, the same content as JSON for the page's script, or a stream of live updates.
 func (h *handler) screen(path string, s screen) {
 	h.screens[path] = s
 	pattern := "GET " + path
@@ -33,7 +33,9 @@ func (h *handler) screen(path string, s screen) {
 		pattern += "{$}"
 	}
 	h.handleRaw(pattern, func(_ http.ResponseWriter, r *request) error {
-		if isCrossOrigin(r.Request) && !s.public { // page views are audited under the user's name, so require a click first
+		// If the user came from another site, ask for a click before loading the screen. Otherwise
+		// that site could trigger page views that are audited under the user's name.
+		if isCrossOrigin(r.Request) && !s.public {
 			return r.writePage(http.StatusOK, "linked", page{
 				Title: "Open this screen?", Data: path + queryOf(r.URL.Query()),
 			})

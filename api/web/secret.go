@@ -31,7 +31,7 @@ func (h *handler) secretRoutes() {
 type secretView struct {
 	Name     string
 	Engineer bool
-	Versions *hizov1.VersionsResponse // versions, newest first
+	Versions *hizov1.VersionsResponse // newest first
 
 	Rotation     *hizov1.Rotation // nil if the secret has no rotation
 	LastAttempt  *hizov1.Attempt
@@ -57,7 +57,8 @@ func loadSecret(r *request) (page, error) {
 	v := &secretView{Name: of.String(), Engineer: r.hasRole("SecurityEngineer")}
 	secrets := hizov1.NewSecretServiceClient(r.conn)
 	if v.Versions, err = secrets.Versions(r.ctx, &hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path}); err != nil {
-		// A rotation may exist before the first version, and may be failing to create it.
+		// Show the rotation even if the secret has no version yet. The rotation may be failing to
+		// create the first version.
 		if reasonOf(err) == hizov1.ReasonNotFound && v.Engineer {
 			v.loadRotation(r, of)
 		}
@@ -118,16 +119,16 @@ type secretStep struct {
 	Done, Current bool
 }
 
-// Steps returns the progress of the running rotation attempt, or else of the last attempt if that
-// one finished.
+// Steps returns the progress of the running rotation attempt. If no attempt is running, it returns
+// the progress of the last attempt, provided that it finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
-		{stage: "requested", Text: "Make a value"}, {
+		{stage: "requested", Text: "Generate a value"}, {
 			stage: "staged", Text: "Set it at the server",
 		}, {stage: "applied", Text: "Log in with it"},
 		{stage: "verified", Text: "Hand it out"}, {
 			stage: "promoted", Text: "Let consumers move",
-		}, {stage: "retiring", Text: "End the old value"},
+		}, {stage: "retiring", Text: "Revoke the old value"},
 	}
 	at := slices.IndexFunc(steps, func(s secretStep) bool { return s.stage == v.Rotation.GetStage() })
 	for i := range steps {
@@ -136,7 +137,8 @@ func (v *secretView) Steps() []secretStep {
 	return steps
 }
 
-// Moved counts the active consumers, and those of them that use the current version.
+// Moved reports how many of the secret's consumers are active (Alive), and how many of those use
+// the current version (Current).
 func (v *secretView) Moved() (n struct{ Current, Alive int }) {
 	for _, c := range v.Consumers.GetConsumers() {
 		if !c.Stale {
@@ -153,8 +155,8 @@ func (v *secretView) Waiting() bool {
 	return v.Rotation.GetStage() == "promoted" && v.Rotation.GetWaitForConsumers() && len(v.Rotation.GetLagging()) > 0
 }
 
-// RotationCommands returns an example command to set up a rotation for each kind of server, because
-// the secret's kind is unknown.
+// RotationCommands returns example commands that set up a rotation. It returns one command per kind
+// of target server, because the UI does not know which kind the secret is for.
 func (v *secretView) RotationCommands() map[string]string {
 	set := command("hizo rotation set", v.Name, "--every", "720h", "--wait-for-consumers", "--target")
 	commands := map[string]string{"No server: a random value": set + " generated --field FIELD"}

@@ -104,7 +104,8 @@ func secretGrant(r *request, of name.Resource) (outcome, error) {
 	})
 }
 
-// secretRevokeAccess removes one source of access: a role, a policy or a pipeline's variables.
+// secretRevokeAccess revokes access to a secret by removing the role, policy or pipeline variables
+// that grant it.
 func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 	switch by := r.get("by"); r.get("kind") {
 	case "role":
@@ -178,7 +179,7 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	if !slices.ContainsFunc(versions.Items, func(v *hizov1.VersionsResponse_Item) bool {
 		return v.Version == version
 	}) {
-		return outcome{}, invalid("There is no such version. Take a number from the table.")
+		return outcome{}, invalid("Version not found. Choose a number from the table.")
 	}
 	who, err := hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: of.String()})
 	if err != nil {

@@ -17,7 +17,8 @@ func (h *handler) sessionRoutes() {
 }
 
 // session returns the token in the session cookie, or "". It ignores the cookie in cross-origin
-// requests, because SameSite still lets sibling subdomains send it.
+// requests, because SameSite does not stop browsers from sending the cookie with requests from
+// sibling subdomains.
 func (r *request) session() string {
 	c, err := r.Cookie(sessionCookie)
 	if err != nil || isCrossOrigin(r.Request) {
@@ -63,7 +64,8 @@ func (r *request) clearSession() {
 	})
 }
 
-// ceremonyOf returns the WebAuthn ceremony that err asks for, or nil.
+// ceremonyOf returns the WebAuthn ceremony to run if err says that a passkey is required. Otherwise
+// it returns nil.
 func ceremonyOf(err error) *ceremony {
 	var options map[string]any
 	switch {
@@ -90,7 +92,7 @@ func logIn(r *request) (outcome, error) {
 	return outcome{Go: "/"}, nil
 }
 
-// logOut ends the session. It also succeeds if the session is already gone, for example after an
+// logOut revokes the session. It also succeeds if the session is already gone, for example after an
 // earlier attempt whose response was lost.
 func logOut(r *request) (outcome, error) {
 	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil &&

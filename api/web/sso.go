@@ -11,17 +11,20 @@ import (
 )
 
 const (
-	ssoCookie     = "__Host-sso-" // name prefix, followed by the OAuth state, so that each tab has its own cookie
-	ssoLinkCookie = "__Host-link" // carries a link's code from the form to the start of the login
-	maxSSOCookies = 5             // more cookies would bloat the headers of every request
+	// cookie name prefix; the OAuth state is appended, so each tab has its own cookie
+	ssoCookie     = "__Host-sso-"
+	ssoLinkCookie = "__Host-link" // cookie that passes a one-time link's code from /sso/bind to /sso/start
+	// maxSSOCookies limits the unfinished logins per browser, because each one has a cookie that is
+	// sent with every request.
+	maxSSOCookies = 5
 )
 
 func (h *handler) ssoRoutes() {
 	h.handleRaw("GET /sso/start", startSSO)
 	h.handleRaw("GET /sso/callback", finishSSO)
 	h.action("/sso/bind", action{do: bindSSO, public: true})
-	// The Content Security Policy blocks a form that redirects to another site. This page breaks
-	// the form's redirect chain.
+	// The Content Security Policy blocks a form submission that redirects to another site, such as
+	// the identity provider. The form therefore leads to this page, which starts a new navigation.
 	h.handleRaw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
 		if isCrossOrigin(r.Request) {
 			return r.navigateTo("/login")
@@ -58,7 +61,9 @@ func bindSSO(r *request) (outcome, error) {
 }
 
 func startSSO(w http.ResponseWriter, r *request) error {
-	if isCrossOrigin(r.Request) { // prevent login CSRF: the provider may log the user in without a prompt
+	// Prevent login CSRF. Otherwise another site could start a login, which the identity provider
+	// might complete without asking the user.
+	if isCrossOrigin(r.Request) {
 		return r.navigateTo("/login")
 	}
 	req := &hizov1.BeginSSORequest{}
@@ -84,8 +89,8 @@ func startSSO(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// finishSSO handles the provider's callback. It reads only state and code, because an attacker can
-// forge the other parameters, such as error texts or a redirect target.
+// finishSSO handles the provider's callback. It reads only the "state" and "code" parameters. An
+// attacker could forge any other parameter, such as an error text or a redirect target.
 func finishSSO(w http.ResponseWriter, r *request) error {
 	state := r.get("state")
 	c, err := r.Cookie(ssoCookie + state)
@@ -96,7 +101,7 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{
 		Ticket: c.Value, State: state, Code: r.get("code"),
 	})
-	if isTransient(err) { // the authorization code may already have been redeemed
+	if isTransient(err) { // a retry could fail, since the single-use authorization code may already be used
 		w.Header().Set("Connection", "close")
 		return invalid("The cluster could not finish this login. Log in again.")
 	}

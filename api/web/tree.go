@@ -8,10 +8,10 @@ import (
 	"golang.org/x/net/html/atom"
 )
 
-// The Content Security Policy forbids scripts to parse HTML. The server therefore parses the output
-// of its templates, and sends the script a JSON tree.
+// The Content Security Policy does not allow scripts to parse HTML. The server therefore parses the
+// output of its templates, and sends the page's script a JSON tree.
 
-// renderTree renders a template, and returns an element that has the result as its children.
+// renderTree renders a template, and returns the parsed HTML as the children of a new element.
 func (h *handler) renderTree(name string, data any) (*html.Node, error) {
 	text, err := h.render(name, data)
 	if err != nil {
@@ -25,15 +25,16 @@ func (h *handler) renderTree(name string, data any) (*html.Node, error) {
 	return root, err
 }
 
-// treeOf returns an element as [tag, {attribute: value}, children...]. A child is such a list, or a
-// text.
+// treeOf returns an element as [tag, {attribute: value}, children...]. Each child is either another
+// such list or a string.
 func treeOf(n *html.Node) []any {
 	attributes := make(map[string]string, len(n.Attr))
 	for _, a := range n.Attr {
 		attributes[a.Key] = a.Val
 	}
 	if attributes["name"] == requestField {
-		delete(attributes, "value") // the request ID differs in each render; the script generates its own
+		// would make every render look changed; the script generates its own request ID
+		delete(attributes, "value")
 	}
 	return append([]any{n.Data, attributes}, childrenOf(n)...)
 }
@@ -50,7 +51,8 @@ func childrenOf(n *html.Node) (children []any) {
 	return children
 }
 
-// liveParts returns the trees of the outermost elements that have data-live.
+// liveParts returns the outermost elements that have a data-live attribute, in the format of
+// treeOf.
 func liveParts(n *html.Node) (parts []any) {
 	if slices.ContainsFunc(n.Attr, func(a html.Attribute) bool { return a.Key == "data-live" }) {
 		return []any{treeOf(n)}

@@ -1,10 +1,9 @@
-// Package web is Hizo's web UI. It renders the responses of the services, and turns forms into
-// RPCs. It is stateless and makes no access decisions: authorization, auditing and limits are those
-// of the RPCs.
+// Package web is Hizo's web UI. It renders the responses of the gRPC services, and turns forms into
+// RPCs. It is stateless, and leaves authorization, auditing and limits to those services.
 //
-// A node may fail at any moment. The session is a cluster token, each form has a request ID, and a
-// live stream begins with the screen's whole state, so the browser can simply retry at another
-// node. See DESIGN.md.
+// A node may fail at any moment, and the browser can then retry at another node. This works because
+// the session token is valid on every node, each form has a request ID that deduplicates retries,
+// and a live stream begins with the screen's whole state. See DESIGN.md.
 package web
 
 import (
@@ -24,7 +23,7 @@ type Options struct {
 	Logger *slog.Logger // nil disables logging
 }
 
-// maxForm is the size of the largest form in bytes.
+// maxForm is the maximum size of a submitted form, in bytes.
 const maxForm = 3 << 19
 
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
@@ -45,18 +44,19 @@ var headers = map[string]string{
 
 type handler struct {
 	Options
-	conn          grpc.ClientConnInterface
-	mux           *http.ServeMux
-	origins       http.CrossOriginProtection
-	templates     *template.Template
-	screens       map[string]screen // keyed by URL path
-	renders       chan struct{}     // semaphore for rendering live screens
-	publicRenders chan struct{}     // separate semaphore for public screens, so that they cannot delay logged-in users
+	conn      grpc.ClientConnInterface
+	mux       *http.ServeMux
+	origins   http.CrossOriginProtection
+	templates *template.Template
+	screens   map[string]screen // keyed by URL path
+	renders   chan struct{}     // semaphore for rendering live screens
+	// like renders, but for screens without a login, so that they cannot delay logged-in users
+	publicRenders chan struct{}
 }
 
-// New returns the handler of the web UI. Each call on conn gets the context of an HTTP request.
-// conn must make the call on behalf of that request's client, and must preserve the context's
-// values.
+// New returns the handler of the web UI. The handler passes each HTTP request's context to its RPCs
+// on conn. conn must use that context to act on behalf of the HTTP client, and must preserve the
+// context's values.
 func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{

@@ -1,7 +1,7 @@
-// Command bugs tests the chaos runs themselves (`make e2e SUITE=planted-bugs`). It builds Hizo with
-// one bug at a time and checks that a run or a test finds the bug. The bugs are in table.go, and
-// explained in ../BUGS.md. Each is an edit of the source that only this build sees (go build
-// -overlay).
+// Command bugs checks that the chaos runs can detect bugs (`make e2e SUITE=planted-bugs`). It
+// builds Hizo with one planted bug at a time, and checks that a run or a test finds the bug. The
+// bugs are in table.go, and explained in ../BUGS.md. Each bug is a source edit that only this build
+// sees (go build -overlay).
 package main
 
 import (
@@ -26,17 +26,18 @@ type bug struct {
 	name    string
 	promise string // the guarantee that the bug violates
 	edits   []edit
-	// Exactly one of test and faults is set. test holds the arguments of a `go test` run that must
-	// fail. faults names the faults of a chaos run that must report a violation.
+	// Exactly one of the `test` and `faults` fields is set. `test` holds the arguments of a `go
+	// test` run that must fail. `faults` names the faults to inject in a chaos run that must report
+	// a violation.
 	test    []string
 	faults  string
 	nodes   int
-	says    string // regular expression that the failure or violation must match
-	seeds   int    // maximum number of chaos runs to find the bug
+	says    string // regular expression that the test failure or the reported violation must match
+	seeds   int    // maximum number of chaos runs to try before the bug counts as missed
 	seconds int    // length of each run
 }
 
-// edit is a text replacement in a source file. The text old must occur exactly once.
+// edit is a text replacement in a source file. The text to replace must occur exactly once.
 type edit struct{ file, old, new string }
 
 type options struct {
@@ -85,13 +86,13 @@ func all(ctx context.Context, o options) (missed int, err error) {
 	return missed, ctx.Err()
 }
 
-// missedError means that a bug was not found.
+// missedError means that no test or chaos run detected a planted bug.
 type missedError struct{ why string }
 
 func (e *missedError) Error() string { return "not caught: " + e.why }
 
-// overlay writes the edited files, and the file for `go build -overlay`. It returns the path of
-// that file.
+// overlay writes the edited source files, and the JSON file for `go build -overlay`. It returns the
+// path of the JSON file.
 func (b bug) overlay(o options, dir string) (string, error) {
 	var edits []overlay.Edit
 	for _, e := range b.edits {

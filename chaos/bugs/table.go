@@ -1,8 +1,7 @@
 package main
 
-// table lists the planted bugs. Each edit finds its location by matching source text. If a product
-// change alters that text, the -check flag (run by `make test`) reports it, so a bug cannot
-// silently stop being planted.
+// table lists the planted bugs. Each edit finds its location by matching source text. If that text
+// changes, the edit no longer applies, and the -check flag (run by `make test`) reports an error.
 var table = []bug{
 	{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
@@ -184,7 +183,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	{
 		name: "overtaken-called-denied", promise: "2: a decision that was overtaken is made again",
 		edits:  []edit{{"api/gate/gate.go", "		if !errors.Is(err, ErrSuperseded) {\n			return res, nameObject", "		if errors.Is(err, ErrSuperseded) && a.Subjects[0].Action == \"reveal\" {\n			return nil, apierror.New(hizov1.ReasonPermissionDenied)\n		}\n		if !errors.Is(err, ErrSuperseded) {\n			return res, nameObject"}},
-		faults: "gossip-only", seeds: 3, says: `refused: .* PERMISSION_DENIED`,
+		faults: "gossip-only", seeds: 3, says: `rejected: .* PERMISSION_DENIED`,
 	},
 	{
 		name: "log-not-kept", promise: "a node that was away comes back after one installation",
@@ -207,8 +206,8 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		test:  []string{"./fsm", "-run", "Fence|Term"}, says: `(?i)fence|term`,
 	},
 	{
-		// The injected sleep falls between raft's read of the leader's last log index and its read
-		// of the commit index (replication.go).
+		// The inserted sleep widens a race in the raft library's replication.go. It runs after the
+		// leader reads its last log index, and before the leader reads its commit index.
 		name: "uncommitted-tail-applied", promise: "replicas are equal",
 		edits: []edit{
 			{"cluster/internal/replica/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},

@@ -25,9 +25,10 @@ func done(r audit.Record) bool {
 	return audit.DecisionText(r.Decision) == "allowed" && audit.OutcomeText(r.Outcome) == "ok"
 }
 
-// AuditLog checks an export of the audit log. The export must verify against the trust file and be
-// consistent with the checkpoints seen during the run. Each secret value returned to a client must
-// have its own record with the right secret, version and caller.
+// AuditLog checks an export of the audit log. The export's signatures must verify against the
+// cluster's trust file, and its content must match the checkpoints seen during the run. Each secret
+// value returned to a client must have its own record, which names the correct secret, version and
+// caller.
 func AuditLog(
 	export []byte, trust string, notes []string, events []history.Event,
 ) (records uint64, violations []string) {
@@ -51,10 +52,10 @@ func AuditLog(
 	return report.Records, append(violations, checkSessions(leaves)...)
 }
 
-// checkReleases checks that each call that returned a value has its own record with the right value
-// and caller.
+// checkReleases checks that each call that returned a secret value has its own audit record, and
+// that the record names the correct secret, version and caller.
 func checkReleases(leaves [][]byte, events []history.Event) (violations []string) {
-	owner := map[uint64]int{} // maps an audit sequence number to its call
+	owner := map[uint64]int{} // maps an audit sequence number to the ID of the call that it belongs to
 	for _, e := range events {
 		action, gives := releases[e.Kind]
 		if !gives || e.Outcome != history.OK || e.Version == 0 && e.Kind != history.Lease {
@@ -82,9 +83,9 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 	return violations
 }
 
-// Session is the user who repeatedly logs in and out during a run. The audit log must show no
-// secret value returned to this user between a logout and the next login. That is a stronger check
-// than comparing the times that clients observe.
+// Session is the name of the test user who repeatedly logs in and out during a run. The audit log
+// must show no secret value returned to this user between a logout and the next login. The log's
+// order is exact, so this check is stricter than comparing the times that clients observe.
 const Session = "user/sec"
 
 func checkSessions(leaves [][]byte) (violations []string) {
@@ -109,7 +110,8 @@ func checkSessions(leaves [][]byte) (violations []string) {
 	return violations
 }
 
-// exportedLeaves returns the leaves of a verified export (docs/audit-format.md).
+// exportedLeaves returns the Merkle tree leaves of a verified audit log export. Each leaf is one
+// encoded record (docs/audit-format.md).
 func exportedLeaves(export []byte) (leaves [][]byte, err error) {
 	for line := range bytes.Lines(export) {
 		var entry struct {

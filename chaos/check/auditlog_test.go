@@ -61,11 +61,11 @@ func TestRotations(t *testing.T) {
 		actions string
 		broken  string
 	}{
-		"two after each other":     {actions: "stage apply verify promote grace retire stage apply give-up stage"},
-		"begun while one runs":     {actions: "stage apply stage", broken: "record 2 says rotation.stage"},
-		"ended twice":              {actions: "stage promote retire retire", broken: "record 3"},
-		"promoted twice":           {actions: "stage promote promote retire", broken: "record 2"},
-		"given up after promotion": {actions: "stage promote give-up", broken: "record 2"},
+		"two after each other":      {actions: "stage apply verify promote grace retire stage apply abandon stage"},
+		"begun while one runs":      {actions: "stage apply stage", broken: "record 2 says rotation.stage"},
+		"ended twice":               {actions: "stage promote retire retire", broken: "record 3"},
+		"promoted twice":            {actions: "stage promote promote retire", broken: "record 2"},
+		"abandoned after promotion": {actions: "stage promote abandon", broken: "record 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log []fsm.AuditRecord

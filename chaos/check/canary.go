@@ -39,7 +39,7 @@ func (f Finding) String() string {
 // alphabets and all three alignments.
 type Scanner struct {
 	patterns []pattern
-	begins   [1 << 16]bool // the set of the patterns' two-byte prefixes
+	begins   [1 << 16]bool // whether any pattern starts with these two bytes; speeds up the scan
 }
 
 type pattern struct {
@@ -77,7 +77,7 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	}
 	for _, p := range s.patterns {
 		s.begins[pair(p.bytes)] = true
-		if p.fold { // register the prefix in every letter case
+		if p.fold { // also register the uppercase and mixed-case forms of the prefix
 			upper := bytes.ToUpper(p.bytes[:2])
 			s.begins[pair(upper)] = true
 			s.begins[pair([]byte{upper[0], p.bytes[1]})] = true
@@ -87,8 +87,9 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	return s, nil
 }
 
-// aligned returns the base64 encoding of value when it starts at offset shift (mod 3) in a longer
-// input. Characters that depend on neighboring bytes are omitted.
+// aligned returns the base64 text that encodes value when value is part of a longer input. The
+// shift argument is value's offset in that input, modulo 3. Characters that also depend on
+// neighboring bytes are omitted.
 func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	text := enc.EncodeToString(append(make([]byte, shift), value...))
 	first := (shift*8 + 5) / 6           // skip characters that include bits of preceding bytes
@@ -115,8 +116,8 @@ func (s *Scanner) Bytes(where string, data []byte) []Finding {
 }
 
 // Tree searches the names and contents of all regular files below root. It omits files for which
-// skip returns true, such as the operators' shares of a development cluster. skip receives the path
-// relative to root.
+// skip returns true, such as the key holders' shares of a development cluster. skip receives the
+// path relative to root.
 func (s *Scanner) Tree(root string, skip func(rel string) bool) (found []Finding, files int, err error) {
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

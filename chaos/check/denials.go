@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// forbiddenReasons lists the error reasons that clients must never get, under any fault, because
-// all their calls are permitted.
+// forbiddenReasons lists the error reasons that clients must never get, under any fault. Every call
+// in a run is valid and authorized.
 var forbiddenReasons = []string{
 	hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonInvalid, hizov1.ReasonRequestReused,
 	hizov1.ReasonRequestExpired,
@@ -32,7 +32,7 @@ func Denials(events []history.Event) (violations []string) {
 		if at, ends := ending[e.Token]; ends && e.Return >= at && e.Reason == hizov1.ReasonUnauthenticated {
 			continue
 		}
-		violations = append(violations, fmt.Sprintf("refused: call %d (%s of %s as %s) failed with %s", e.ID, e.Kind,
+		violations = append(violations, fmt.Sprintf("rejected: call %d (%s of %s as %s) failed with %s", e.ID, e.Kind,
 			e.Key, e.Principal, e.Reason))
 	}
 	return violations

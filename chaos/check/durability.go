@@ -7,8 +7,9 @@ import (
 )
 
 // Durability checks the secret versions that were read back at the end of a run. Each must exist
-// and have the value that was written. A version that was never acknowledged must hold the value of
-// a write whose outcome is unknown. reread is the number of versions checked.
+// and have the value that was written. If no write was acknowledged for a version, its value must
+// come from a write whose outcome is unknown. Durability also returns the number of versions
+// checked.
 func Durability(events []history.Event) (reread int, violations []string) {
 	written := map[secretVersion]string{}
 	perhaps := map[string]bool{} // keys and values of writes that may have taken effect

@@ -124,7 +124,7 @@ func TestRevocation(t *testing.T) {
 		"before":              {events: []history.Event{use(history.OK, "", 0, 5), revoke}},
 		"while it is revoked": {events: []history.Event{use(history.OK, "", 15, 30), revoke}},
 		"after":               {broken: true, events: []history.Event{revoke, use(history.OK, "", 21, 22)}},
-		"refused after": {
+		"rejected after": {
 			decided: 1, events: []history.Event{revoke, use(history.No, "UNAUTHENTICATED", 21, 22)},
 		},
 		"no response after": {events: []history.Event{revoke, use(history.No, "UNREACHABLE", 21, 22)}},
@@ -169,7 +169,7 @@ func TestDurability(t *testing.T) {
 		},
 		"gone":                  {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), gone}},
 		"of an unknown outcome": {events: []history.Event{at(unknown(put(0, "a")), 0, 1), reread(1, "a")}},
-		"of a write that was refused": {
+		"of a write that was rejected": {
 			broken: true, events: []history.Event{at(conflict(cas(1, 0, "c")), 0, 1), reread(1, "c")},
 		},
 		"a value that nobody has given": {broken: true, events: []history.Event{reread(1, "x")}},
@@ -183,7 +183,7 @@ func TestDurability(t *testing.T) {
 }
 
 func TestDenials(t *testing.T) {
-	refused := func(token, reason string, from, to int) history.Event {
+	rejected := func(token, reason string, from, to int) history.Event {
 		return at(history.Event{Kind: history.UseOf, Token: token, Outcome: history.No, Reason: reason}, from, to)
 	}
 	revoke := at(history.Event{Kind: history.Revoke, Token: "t"}, 10, 20)
@@ -191,12 +191,12 @@ func TestDenials(t *testing.T) {
 		event  history.Event
 		broken bool
 	}{
-		"no response":           {event: refused("t", "TIMEOUT", 0, 5)},
-		"after the revocation":  {event: refused("t", "UNAUTHENTICATED", 21, 22)},
-		"while it is revoked":   {event: refused("t", "UNAUTHENTICATED", 5, 15)},
-		"before the revocation": {broken: true, event: refused("t", "UNAUTHENTICATED", 0, 5)},
-		"another login":         {broken: true, event: refused("u", "UNAUTHENTICATED", 21, 22)},
-		"a right that it has":   {broken: true, event: refused("t", "PERMISSION_DENIED", 0, 5)},
+		"no response":           {event: rejected("t", "TIMEOUT", 0, 5)},
+		"after the revocation":  {event: rejected("t", "UNAUTHENTICATED", 21, 22)},
+		"while it is revoked":   {event: rejected("t", "UNAUTHENTICATED", 5, 15)},
+		"before the revocation": {broken: true, event: rejected("t", "UNAUTHENTICATED", 0, 5)},
+		"another login":         {broken: true, event: rejected("u", "UNAUTHENTICATED", 21, 22)},
+		"a right that it has":   {broken: true, event: rejected("t", "PERMISSION_DENIED", 0, 5)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if violations := Denials([]history.Event{tc.event, revoke}); (len(violations) > 0) != tc.broken {

@@ -17,8 +17,9 @@ type register struct {
 	value   string
 }
 
-// model describes a register with compare-and-set and unknown outcomes. It does not allow a write
-// that is applied twice, a write that is lost after its acknowledgement, or a stale read.
+// model is the linearizability model of a secret: a register with compare-and-set, whose writes may
+// have an unknown outcome. The model rejects stale reads, writes that are applied twice, and
+// acknowledged writes that are lost.
 var model = porcupine.Model{
 	Init: func() any { return register{} },
 	Step: func(state, input, output any) (bool, any) {
@@ -29,7 +30,9 @@ var model = porcupine.Model{
 			return s.version == e.Version && s.value == e.Value, s
 		case history.Put:
 			if e.Outcome == history.Unknown {
-				return true, next // a write that never took effect is linearized after all other calls
+				// Treat the write as successful. If it never took effect, the checker can order it
+				// after all other calls, where no read observes it.
+				return true, next
 			}
 			return next.version == e.Version, next
 		case history.CAS:
@@ -59,8 +62,8 @@ func read(e history.Event) bool {
 }
 
 // Linearizable checks that the puts, compare-and-sets, reveals and injects of each key are
-// linearizable. A search that takes longer than limit counts as a violation. checked is the number
-// of calls that were included.
+// linearizable. A search that exceeds the time limit counts as a violation. Linearizable also
+// returns the number of calls that it checked.
 func Linearizable(events []history.Event, limit time.Duration) (checked int, violations []string) {
 	byKey := map[string][]porcupine.Operation{}
 	for _, e := range events {

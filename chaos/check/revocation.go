@@ -8,7 +8,7 @@ import (
 )
 
 // Revocation checks that every call with a revoked token fails if it began after the revocation was
-// acknowledged. decided is the number of such calls that were denied.
+// acknowledged. It also returns the number of such calls that were denied.
 func Revocation(events []history.Event) (decided int, violations []string) {
 	ended := map[string]time.Duration{}
 	for _, e := range events {

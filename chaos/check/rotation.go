@@ -12,12 +12,12 @@ var steps = map[string][2]string{
 	"rotation.stage":   {"", "begun"},
 	"rotation.promote": {"begun", "promoted"},
 	"rotation.retire":  {"promoted", ""},
-	"rotation.give-up": {"begun", ""}, // a rotation is never abandoned once its new value is current
+	"rotation.abandon": {"begun", ""}, // a rotation is never abandoned once it is promoted
 }
 
 // Rotations checks all rotations in an export of the audit log. Rotations of one secret must not
-// overlap, and each must end exactly once. finished is the number of rotations that ended with a
-// new value.
+// overlap, and each must finish or be abandoned exactly once. It also returns the number of
+// rotations that finished with a new value.
 func Rotations(export []byte) (finished int, violations []string) {
 	leaves, err := exportedLeaves(export)
 	if err != nil {

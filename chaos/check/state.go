@@ -24,7 +24,7 @@ type replica struct {
 
 func (r *replica) close() error { return errors.Join(r.store.Close(), r.logs.Close()) }
 
-// openReplica opens a copy of a data directory, because opening changes files.
+// openReplica opens a copy of a data directory, because opening the databases modifies their files.
 func openReplica(node, data, scratch string) (_ *replica, err error) {
 	dir := filepath.Join(scratch, node)
 	if err := os.CopyFS(dir, os.DirFS(data)); err != nil {
@@ -75,9 +75,10 @@ func (r *replica) replay(to uint64) error {
 	return nil
 }
 
-// States compares the states of all stopped nodes. It replays each node's log up to the highest
-// position that any node has applied; all states must then be equal and satisfy their invariants.
-// compared is the number of nodes whose log reaches that position.
+// States compares the states of all stopped nodes. It finds the highest log position that any node
+// has applied, and replays each node's log up to that position. The states must then be equal and
+// satisfy their invariants. Nodes whose log does not reach that position are skipped. States also
+// returns the number of nodes that it compared.
 func States(data map[string]string, scratch string) (compared int, violations []string) {
 	var replicas []*replica
 	defer func() {
@@ -117,7 +118,7 @@ func States(data map[string]string, scratch string) (compared int, violations []
 		compared++
 		hashes[hash] += r.node + " "
 	}
-	if compared <= len(data)/2 { // an applied entry must be in a majority of the logs
+	if compared <= len(data)/2 { // Raft applies an entry only after a majority of the nodes have stored it
 		violations = append(violations, fmt.Sprintf("state: only %d of %d nodes have what was applied up to index %d",
 			compared, len(data), newest.Index))
 	}

@@ -17,8 +17,8 @@ type secretVersion struct {
 	version uint32
 }
 
-// currentVersions returns the versions of a vault's secrets that became current by a put or a
-// rotation, in the order of the log. It skips the records of retries, which changed nothing.
+// currentVersions returns the secret versions in a vault that a put or a rotation made current, in
+// the order of the audit log. It skips the records of retried requests, which changed nothing.
 func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
 	seen := map[secretVersion]bool{}
 	for _, leaf := range leaves {
@@ -35,10 +35,10 @@ func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
 	return list
 }
 
-// Watches checks that every watch reported all new current versions of its secrets in log order,
-// beginning with the first put after the watch started. A watch may repeat an event only after it
-// reconnects. The results told and resets count all events and the reset events. A reset is a
-// violation too, because the cluster discards no events during a run.
+// Watches checks that every watch reported each new current version of its secrets, in log order,
+// starting with the first put after the watch opened. A watch may repeat an event only after it
+// reconnects. It must never be reset (told that it has missed events), because the cluster discards
+// no events during a run. Watches also returns the number of events and the number of resets.
 func Watches(export []byte, vault string, events []history.Event) (told, resets int, violations []string) {
 	leaves, err := exportedLeaves(export)
 	if err != nil {
@@ -60,8 +60,8 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 			byWatch[e.Client] = append(byWatch[e.Client], e)
 		}
 	}
-	// Every watch stays open until the last put of the run. Versions that rotations created after
-	// that put need not be reported.
+	// Watches stay open only until the last put of the run, so ignore any versions that rotations
+	// created after that put.
 	all := currentVersions(leaves, vault)
 	all = all[:slices.Index(all, last)+1]
 	for _, name := range slices.Sorted(maps.Keys(byWatch)) {
@@ -83,8 +83,8 @@ func covers(about []string, key string) bool {
 	})
 }
 
-// checkWatch compares the events of one watch with the log. The parameter put maps each version to
-// the start time of the call that wrote it.
+// checkWatch compares the events of one watch with the audit log. The `put` argument maps each
+// version to the start time of the call that wrote it.
 func checkWatch(
 	all []secretVersion, put map[secretVersion]time.Duration, events []history.Event,
 ) (told, resets int, violation string) {
@@ -98,7 +98,7 @@ func checkWatch(
 	for i, p := range order {
 		at[p] = i
 	}
-	// The watch has to report every put that was called after the watch had begun.
+	// The watch must report every put that started after the watch had begun.
 	first := slices.IndexFunc(order, func(p secretVersion) bool { return put[p] > events[0].Return })
 	if first < 0 {
 		first = len(order)

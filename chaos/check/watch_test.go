@@ -15,8 +15,8 @@ func TestWatched(t *testing.T) {
 		return history.Event{Kind: history.Told, Key: "v/" + key, Version: version}
 	}
 	again, reset := history.Event{Kind: history.WatchAgain}, history.Event{Kind: history.WatchReset}
-	// The other versions were written before the watch began, or by a call that the history does
-	// not have.
+	// Only this version has a known write time. The other versions were written before the watch
+	// began, or by a call that is not in the recorded history.
 	put := map[secretVersion]time.Duration{{"v/a", 2}: 5 * time.Second}
 	for name, tc := range map[string]struct {
 		about  string // watched secrets, such as "v/a v/b"

@@ -6,9 +6,9 @@
 // with data=ordered):
 //
 //   - Each page of a file that was written after the last fsync has either its old or its new
-//     content. A file that grew has its old size, or its new size with lost pages empty.
-//   - Of the creations, renames and removals since the last fsync of their directory, those up to a
-//     random point are kept, and all later ones are lost.
+//     content. A file that grew has either its old or its new size. Its lost pages read as zeros.
+//   - Unsynced creations, renames and removals are kept up to a random point in their sequence. All
+//     later ones are lost.
 package disk
 
 import (
@@ -70,13 +70,13 @@ func CheckSupport(scratch string) error {
 	return d.Close()
 }
 
-// Mount mounts a simulated disk that stores its files in the directory backing. The second argument
-// is the mount point. Both directories must exist.
+// Mount mounts a simulated disk at the directory `at`. The disk stores its files in the directory
+// `backing`. Both directories must exist.
 func Mount(backing, at string) (*Disk, error) {
 	d := &Disk{
 		backing: backing, trash: backing + ".trash", at: at, files: map[uint64]*unsynced{},
-		// The run's seed would not make this reproducible, because the order of writes differs
-		// between runs.
+		// The run's seed is not used here. The order of writes differs between runs, so the faults
+		// would not be reproducible anyway.
 		rng: rand.New(rand.NewPCG(rand.Uint64(), 0xd15c)),
 	}
 	if err := os.MkdirAll(d.trash, 0o700); err != nil {
@@ -103,8 +103,8 @@ func (d *Disk) mount() error {
 	return nil
 }
 
-// Remount must be called after the backing directory was changed directly, because the kernel has
-// cached the old files. No program may use the disk meanwhile.
+// Remount unmounts and mounts the disk, which drops the kernel's cache of its files. Call it after
+// changing the backing directory directly. No program may use the disk meanwhile.
 func (d *Disk) Remount() error {
 	return errors.Join(d.Unmount(), d.mount())
 }
@@ -192,8 +192,8 @@ func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
 	return pages, names, errors.Join(err, d.mount())
 }
 
-// Forget discards the record of unsynced data. Call it after emptying the backing directory, while
-// no program uses the disk.
+// Forget stops tracking unsynced changes, so that a later PowerLoss does not undo them. Call it
+// after emptying the backing directory, while no program uses the disk.
 func (d *Disk) Forget() error {
 	d.mu.Lock()
 	for ino, u := range d.files {
@@ -214,8 +214,8 @@ func (d *Disk) Close() error {
 	return errors.Join(d.Unmount(), os.RemoveAll(d.trash))
 }
 
-// keep hard-links the file at path into the trash directory, so that a power loss can restore the
-// file until its removal has been synced.
+// keep creates a hard link to a file in the trash directory, and returns the link's path. A
+// simulated power loss uses the link to restore the file if its removal was not synced.
 func (d *Disk) keep(path string) (string, error) {
 	d.kept++
 	aside := filepath.Join(d.trash, fmt.Sprint(d.kept))

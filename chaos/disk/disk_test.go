@@ -170,14 +170,16 @@ func TestPowerLossBringsBack(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		back = len(got) == 10 || len(got) == 0 // may be empty: the second file's content was never synced
+		// the file is empty if it is the one recreated above, whose content was never synced
+		back = len(got) == 10 || len(got) == 0
 	}
 	if !back {
 		t.Error("a removed name never came back")
 	}
 }
 
-// After a failed fsync, a successful one preserves only the data written in between.
+// A failed fsync loses the data that it should have written. A later successful fsync saves only
+// the data written after the failure.
 func TestFailedSyncDooms(t *testing.T) {
 	d := mounted(t)
 	f := create(t, d.name("f"))

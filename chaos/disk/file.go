@@ -14,9 +14,10 @@ import (
 type file struct {
 	d     *Disk
 	f     *os.File
-	inner *fs.LoopbackFile // loopback handle for f
-	// mayFail is false for bbolt's file, whose reads never fail. bbolt memory-maps the file, so a
-	// failed read would kill the process with SIGBUS. That is safe, but tests nothing in Hizo.
+	inner *fs.LoopbackFile // go-fuse's default implementation of the operations on f
+	// mayFail reports whether read errors are injected for this file. It is false for the bbolt
+	// database file, which is memory-mapped. A read error there would just kill the process with
+	// SIGBUS, without testing any of Hizo's error handling.
 	mayFail bool
 }
 
@@ -57,7 +58,7 @@ func (h *file) Fsync(ctx context.Context, _ uint32) syscall.Errno {
 		h.d.Counts.FailedSyncs.Add(1)
 		h.d.mu.Lock()
 		defer h.d.mu.Unlock()
-		_ = h.d.failed(h.f) // EIO is returned even if this fails
+		_ = h.d.failed(h.f) // ignore the error, because the fsync fails with EIO either way
 		return syscall.EIO
 	}
 	h.d.mu.Lock()

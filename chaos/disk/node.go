@@ -27,8 +27,9 @@ func (n *node) path() string {
 	return filepath.Join(n.RootData.Path, n.Path(n.Root()))
 }
 
-// grow injects the current faults at the start of an operation that needs disk space. The method
-// change does the same for operations that need no space.
+// grow must be called before an operation that needs disk space. It applies the disk's current
+// faults, so it may block or return an error. Disk.change does the same for operations that need no
+// space.
 func (d *Disk) grow(ctx context.Context) syscall.Errno {
 	t, errno := d.enter(ctx.Done())
 	switch {
@@ -64,8 +65,8 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	return errno
 }
 
-// notPassedOn are the open flags that are not applied to the backing file. For O_SYNC and O_DSYNC
-// the kernel sends an fsync after each write.
+// notPassedOn are the open(2) flags that are removed when the backing file is opened. O_SYNC and
+// O_DSYNC still take effect, because the kernel sends an fsync after each write.
 const notPassedOn = syscall.O_APPEND | syscall.O_TRUNC | syscall.O_DIRECT | syscall.O_SYNC
 
 func (n *node) Open(_ context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
@@ -102,7 +103,8 @@ func (n *node) Create(
 	if errno != 0 {
 		return nil, nil, 0, errno
 	}
-	if releaser, ok := h.(fs.FileReleaser); ok { // release the loopback handle; this node returns its own
+	// close go-fuse's handle, because Create returns its own handle instead
+	if releaser, ok := h.(fs.FileReleaser); ok {
 		releaser.Release(ctx)
 	}
 	f, err := os.OpenFile(path, int(flags)&^(notPassedOn|syscall.O_EXCL|syscall.O_CREAT), 0)
@@ -110,7 +112,8 @@ func (n *node) Create(
 		return nil, nil, 0, fs.ToErrno(err)
 	}
 	if isNew {
-		if u := n.d.files[out.Ino]; u != nil { // the inode number was reused from a deleted file
+		// a deleted file had the same inode number, so drop its unsynced pages
+		if u := n.d.files[out.Ino]; u != nil {
 			_ = u.file.Close()
 			delete(n.d.files, out.Ino)
 		}
@@ -222,7 +225,8 @@ func (n *node) Link(
 	return inode, errno
 }
 
-// Setattr changes attributes of a file that may not be open. Only a new size changes its content.
+// Setattr changes the attributes of a file, which does not have to be open. The size is the only
+// attribute that affects the file's content.
 func (n *node) Setattr(ctx context.Context, h fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	if size, ok := in.GetSize(); ok {
 		if errno := n.d.grow(ctx); errno != 0 {

@@ -12,12 +12,12 @@ import (
 
 const page = 4096
 
-// unsynced holds the previous content of the pages of a file that were written after its last
-// fsync, by page number. The last page can be shorter.
+// unsynced tracks the pages of a file that were written after its last fsync. It holds their
+// previous content, by page number. The file's last page may be shorter than a full page.
 //
-// If an fsync fails, its pages are lost at the next power loss, even if a later fsync succeeds:
-// Linux marks them as written (Rebello et al., "Can Applications Recover from fsync Failures?", ATC
-// 2020). Only pages that are written again are safe.
+// If an fsync fails, its pages are lost at the next power loss, even if a later fsync succeeds.
+// They are safe only if they are written again. This mimics Linux, which marks such pages as clean
+// (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 type unsynced struct {
 	file   *os.File
 	size   int64
@@ -94,8 +94,8 @@ func (d *Disk) failed(f *os.File) error {
 	return nil
 }
 
-// revert restores the old content of the pages for which lost returns true. It returns their
-// number.
+// revert restores the old content of unsynced pages. It calls the `lost` function for each page to
+// decide whether to restore it, and returns the number of restored pages.
 func (u *unsynced) revert(lost func() bool) (pages int, err error) {
 	st, err := u.file.Stat()
 	if err != nil {
@@ -126,12 +126,12 @@ func (u *unsynced) revert(lost func() bool) (pages int, err error) {
 
 // change is a directory operation (create, rename or remove) that has not been synced yet.
 type change struct {
-	dirs   []string // directories whose fsync makes the change durable
+	dirs   []string // an fsync of any of these directories makes the change durable
 	undo   func() error
 	settle func() // called when the change has been synced
 }
 
-// changed records a change. The caller holds mu.
+// changed records an unsynced directory operation. The caller holds mu.
 func (d *Disk) changed(undo func() error, settle func(), dirs ...string) {
 	if settle == nil {
 		settle = func() {}
@@ -139,8 +139,8 @@ func (d *Disk) changed(undo func() error, settle func(), dirs ...string) {
 	d.names = append(d.names, change{dirs, undo, settle})
 }
 
-// syncedDir is called after an fsync of a directory. The changes in this directory are synced, and
-// so are all changes before them. The caller holds mu.
+// syncedDir is called after an fsync of a directory. It marks the directory's changes as synced,
+// along with all earlier changes in other directories. The caller holds mu.
 func (d *Disk) syncedDir(dir string) {
 	last := -1
 	for i, c := range d.names {

@@ -9,10 +9,10 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// absentNode keeps a node down until it needs a snapshot to catch up. It then blocks the node in
-// the middle of installing the snapshot, while the leader takes more snapshots and truncates its
-// log. (The instrumented build keeps only a few log entries.) The node must catch up with a single
-// snapshot installation.
+// absentNode keeps a node down until it needs a snapshot to catch up. That happens quickly, because
+// the instrumented build keeps only a few Raft log entries. It then blocks the node in the middle
+// of installing the snapshot, while the leader takes more snapshots and truncates its log. The node
+// must still catch up without needing a second snapshot.
 func absentNode(ctx context.Context, s *Env) (Lift, error) {
 	const installing, published = "restore/before-current", "snapshot/published"
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
@@ -50,13 +50,13 @@ func absentNode(ctx context.Context, s *Env) (Lift, error) {
 		}
 		return nil
 	}) != nil || installations() == 0 {
-		return nil, nil // the leader still had the log entries that this node needed
+		return nil, nil // no snapshot was needed: the leader still had the missing log entries
 	}
 	snapshots()
 	away.Control.Hold("")
 	err := s.C.AwaitHealthy(ctx)
 	switch {
-	case term() != began: // a new leader restarts an unfinished installation
+	case term() != began: // the leader changed, so a second snapshot is expected
 	case err != nil || installations() != 1:
 		s.reportViolation("%s was sent the state %d times (%v)", away.Name, installations(), err)
 	default:

@@ -18,7 +18,8 @@ func clockFaults() []Fault {
 		}},
 		{Name: "clock-minority", Needs: Probes, Set: wrongMinority},
 		{Name: "clock-all", Needs: Probes, Set: func(_ context.Context, s *Env) (Lift, error) {
-			// Clock jumps above MaxClockStep are audited. Use jumps on both sides of that limit.
+			// The cluster handles and audits clock jumps above fsm.MaxClockStep (5 minutes)
+			// specially. Test jumps on both sides of that limit.
 			return stepClock(s, []time.Duration{3 * time.Second, 4 * time.Minute, 6 * time.Minute}[s.Rand.IntN(3)],
 				s.C.Nodes...)
 		}},
@@ -27,7 +28,7 @@ func clockFaults() []Fault {
 
 // wrongMinority gives a random minority of the nodes the same wrong clock, as a bad time server in
 // one region would. Some nodes of that minority may be killed instead. Cluster time must not follow
-// the wrong clock, even if the leader has it.
+// the wrong clock, even if the leader is one of the affected nodes.
 func wrongMinority(ctx context.Context, s *Env) (Lift, error) {
 	nodes := slices.Clone(s.C.Nodes)
 	s.Rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
@@ -36,7 +37,8 @@ func wrongMinority(ctx context.Context, s *Env) (Lift, error) {
 	minority := max(1, (len(nodes)-1)/2)
 	wrong := 1 + s.Rand.IntN(minority)
 
-	// If another fault is active, its nodes and these may together form a majority of the voters.
+	// Check cluster time only if no other fault is active. Two faults together may affect a
+	// majority of the voters, and cluster time may then follow the wrong clock.
 	before, all := timeAhead(ctx, s.C, nodes)
 	judge := all && s.alone && len(s.C.Destroyed()) == 0
 	start, endErr := s.stopNodes(syscall.SIGKILL, nodes[wrong:minority]...)
@@ -96,9 +98,9 @@ func stepClock(s *Env, by time.Duration, nodes ...*testbed.Node) (Lift, error) {
 	}, nil
 }
 
-// syncClocks sets all clocks to cluster time. A wrong clock may have moved cluster time ahead, and
-// cluster time never goes back. Without this, the run would have to wait until the machine's clock
-// catches up.
+// syncClocks sets all nodes' clocks to cluster time. A wrong clock may have moved cluster time
+// ahead, and cluster time never goes back. If the clocks stayed behind, the run would have to wait
+// for them to catch up.
 func syncClocks(ctx context.Context, c *testbed.Cluster) {
 	if c.Nodes[0].Control == nil {
 		return

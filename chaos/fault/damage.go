@@ -25,9 +25,9 @@ func damageFaults() []Fault {
 	return list
 }
 
-// flipBits flips bits in the files of a stopped node and starts it. The node may refuse to start
-// with an error message, or run if the bits do not matter. It must never return a value that was
-// not written, which the checkers verify. The node is replaced afterwards.
+// flipBits stops a node, flips bits in its files, and starts it again. The node may exit with an
+// error message, or keep running if the flipped bits do not matter. The checkers verify that it
+// never returns a value that was not written. The node is replaced afterward.
 func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 	n := s.any()
 	if part == "snapshot" {
@@ -58,7 +58,7 @@ func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
 		if !n.Running() && n.AllowedExits() > ended {
-			s.CountSideEffect(1, "the node refused")
+			s.CountSideEffect(1, "the node rejected")
 			s.checkExitMessage(n, from)
 		} else if len(files) > 0 {
 			s.CountSideEffect(1, "the node ran on")
@@ -79,8 +79,8 @@ func (s *Env) awaitSnapshot(ctx context.Context, n *testbed.Node) {
 	}
 }
 
-// filesOf returns the files to corrupt for one part of a node's data: all files of the state, or
-// one file of any other part.
+// filesOf returns the files that hold one part of a node's data: "log", "journal", "state" or
+// "snapshot".
 func filesOf(n *testbed.Node, part string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db"},
@@ -100,7 +100,7 @@ func filesOf(n *testbed.Node, part string) ([]string, error) {
 	return files, nil
 }
 
-// flip flips one bit in a file, or one in each page.
+// flip corrupts a file. It randomly flips either a single bit, or one bit in every 4 KiB page.
 func (s *Env) flip(file string) (bits int, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil || len(data) == 0 {
@@ -120,8 +120,8 @@ func (s *Env) flip(file string) (bits int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Write a new file instead of changing this one, because state and snapshots share files by
-	// hard links.
+	// Replace the file instead of modifying it in place. The state and the snapshots share files
+	// through hard links, and only this copy should be corrupted.
 	tmp := file + ".flipped"
 	return bits, errors.Join(os.WriteFile(tmp, data, st.Mode()), os.Rename(tmp, file))
 }
@@ -137,8 +137,8 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
-		// Client requests do not use the HSM. The node notices that the HSM is gone when it next
-		// signs a clock reading, within ten seconds.
+		// Client requests do not use the HSM, so the node does not notice the loss immediately. It
+		// notices within ten seconds, when it next uses the HSM to sign its clock time.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {

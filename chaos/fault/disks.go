@@ -65,10 +65,10 @@ func diskReadErrors(ctx context.Context, s *Env) (Lift, error) {
 	return lift, errors.Join(err, n.Stop(syscall.SIGKILL), n.Start())
 }
 
-// endAllowedExit ends the period in which a node is allowed to exit. If it did exit, its log must
-// end with an error message.
+// endAllowedExit stops tolerating exits of a node, and restarts the node if necessary. If the node
+// did exit, its log must contain an error message.
 func (s *Env) endAllowedExit(n *testbed.Node, from, ended int) error {
-	sleep(context.Background(), 500*time.Millisecond) // the node may be about to exit
+	sleep(context.Background(), 500*time.Millisecond) // give a failing node time to exit
 	if n.AllowedExits() > ended {
 		s.CountSideEffect(n.AllowedExits()-ended, "the node stopped")
 		s.checkExitMessage(n, from)
@@ -96,8 +96,8 @@ func countsOf(d *disk.Disk) map[string]int64 {
 	}
 }
 
-// diskStall makes a disk hang for a time that is either below or above the 5 s disk timeout of the
-// Raft log.
+// diskStall makes a disk hang. The stall is randomly either shorter or longer than the Raft log's
+// disk timeout of 5 s.
 func diskStall(ctx context.Context, s *Env) (Lift, error) {
 	lift, err := badDisk(s, s.victim(ctx), disk.Faults{Stall: true})
 	longer := time.Duration(0)
@@ -120,7 +120,8 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)
-		s.CountSideEffect(1, "machines lost their power") // a power loss counts as effective only if it loses data
+		// The power loss itself does not make the fault count as effective. Only lost data does.
+		s.CountSideEffect(1, "machines lost their power")
 		s.CountEffect(pages, "pages lost")
 		s.CountEffect(names, "names lost")
 	}

@@ -33,7 +33,7 @@ func failpoints() []Fault {
 }
 
 // failpoint arms one failpoint on every node, and restarts the nodes that kill themselves there.
-// Each node does so at most once, so that the code after the failpoint also runs.
+// Each node kills itself at most once, so that the code after the failpoint also runs.
 func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	var points []string
 	for _, p := range probe.Points {
@@ -43,7 +43,9 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	}
 	point := points[s.Rand.IntN(len(points))]
 	pass := 0
-	if part == "log" || part == "apply" || part == "propose" { // these failpoints are hit hundreds of times a second
+	// These failpoints are reached hundreds of times a second, so let a random number of hits pass
+	// before the node kills itself.
+	if part == "log" || part == "apply" || part == "propose" {
 		pass = s.Rand.IntN(200)
 	}
 	s.Log("%s, after %d", point, pass)
@@ -86,8 +88,9 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 		for _, n := range s.C.Nodes {
 			fired := int(n.Control.Fired() - before[n])
 			s.CountEffect(fired, "killed at "+point)
-			// Wait until the exit has been counted as a self-kill. The wait is bounded, because the
-			// exit is not counted if another fault stopped the process at the same time.
+			// Wait until the testbed has seen the node exit and has counted it in SelfKills. Give
+			// up after two seconds, because the exit is never counted if another fault stopped the
+			// process at the same time.
 			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) &&
 				sleep(ctx, 10*time.Millisecond); {
 			}
@@ -103,8 +106,9 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	}, nil
 }
 
-// provoke drives the nodes to failpoints that the workload does not reach, until the fault ends. It
-// ignores the results of its calls, because nodes die during them.
+// provoke makes the nodes run code that the normal workload does not reach, so that the failpoints
+// in that code are hit. It continues until the fault is lifted. It ignores the results of its
+// calls, because nodes die during them.
 func (s *Env) provoke(ctx context.Context, part string) error {
 	switch part {
 	case "root":
@@ -114,8 +118,8 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 			s.rotateKeys(ctx, "node-shares")
 			return nil
 		}
-		// Delete a node's share, which triggers a reshare. The node is marked as destroyed, so that
-		// no other fault removes a second share in the meantime.
+		// Delete a node's key share, which makes the leader distribute new shares. Mark the node as
+		// destroyed first, so that no other fault removes a second share in the meantime.
 		n := s.follower(ctx)
 		if !s.C.MarkDestroyed(n, "share gone") {
 			return nil
@@ -132,8 +136,8 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 		}
 		sleep(ctx, 5*time.Second)
 	case "restore":
-		// A node gets a snapshot if it was away for so long that the leader has deleted the log
-		// entries that it needs.
+		// Force a snapshot installation: isolate a follower until the leader has deleted the log
+		// entries that the follower needs.
 		for ctx.Err() == nil {
 			if err := s.C.Net.Set(s.name, s.isolationRules(s.follower(ctx))...); err != nil {
 				return err
@@ -169,7 +173,7 @@ func (s *Env) rotateKeys(ctx context.Context, subject string) {
 	}
 }
 
-// fill writes values until the log has grown by about size bytes.
+// fill writes secrets until the Raft log has grown by about size bytes.
 func (s *Env) fill(ctx context.Context, size int) {
 	value := slices.Repeat([]byte("0123456789abcdef"), 4096-16)
 	for size > 0 && ctx.Err() == nil {

@@ -21,25 +21,27 @@ type Fault struct {
 	Name string
 	// Needs says what the testbed must have for this fault.
 	Needs Need
-	// Patient means that the fault's Lift function waits for the cluster to make progress. Such
-	// faults are lifted last, and concurrently, because one may depend on another being lifted.
+	// Patient means that removing the fault waits for the cluster to make progress. Such faults are
+	// removed last. They are also removed concurrently, because the cluster may make no progress
+	// until all of them are gone.
 	Patient bool
 	// Alone means that the fault is over when Set returns, and that no other fault is active at the
 	// same time.
 	Alone bool
-	// Set begins the fault. It returns the function that ends it, or nil.
+	// Set injects the fault. It returns a function that removes the fault, or nil if there is
+	// nothing to remove.
 	Set func(ctx context.Context, s *Env) (lift Lift, err error)
 }
 
-// Lift removes an injected fault. Its context stays valid after the fault phase of the run.
+// Lift removes an injected fault. Its context is not canceled when the run stops injecting faults.
 type Lift func(ctx context.Context) error
 
-// Need is a set of features of a testbed.
+// Need is a set of testbed features that a fault requires.
 type Need uint8
 
 // Testbed features that a fault can require.
 const (
-	Probes Need = 1 << iota // hizod was built with probes
+	Probes Need = 1 << iota // hizod was built with failpoints and an adjustable clock (package probe)
 	Disks                   // the data directories are on simulated disks
 	Tokens                  // each node has an HSM token
 )
@@ -66,7 +68,8 @@ func (s *Env) CountEffect(n int, what string) {
 	s.plan.took[s.name] = true
 }
 
-// CountSideEffect is like CountEffect, but does not mark the fault as effective.
+// CountSideEffect adds n to a counter, like CountEffect. Unlike CountEffect, it does not count as
+// evidence that the fault has had an effect.
 func (s *Env) CountSideEffect(n int, what string) {
 	if n <= 0 {
 		return
@@ -76,7 +79,7 @@ func (s *Env) CountSideEffect(n int, what string) {
 	s.plan.effects[s.name+": "+what] += n
 }
 
-// reportViolation records a violation that the fault itself has observed.
+// reportViolation records a violated guarantee that the fault's own code has detected.
 func (s *Env) reportViolation(format string, args ...any) {
 	s.plan.mu.Lock()
 	defer s.plan.mu.Unlock()
@@ -124,7 +127,8 @@ func (s *Env) shuffled() []int {
 	return list
 }
 
-// background runs f until the fault is lifted. The returned Lift returns f's error.
+// background runs f in a goroutine. The returned Lift cancels f's context, waits for f, and returns
+// f's error.
 func background(ctx context.Context, f func(ctx context.Context) error) Lift {
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan error, 1)
@@ -135,7 +139,7 @@ func background(ctx context.Context, f func(ctx context.Context) error) Lift {
 	}
 }
 
-// sleep waits for d. It returns false if ctx has ended.
+// sleep waits for d. It returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -191,7 +195,7 @@ func (p *Plan) Effects() map[string]int {
 	return p.effects
 }
 
-// Violations returns the violations that the faults themselves have observed.
+// Violations returns the violated guarantees that the faults' own code has detected.
 func (p *Plan) Violations() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,13 +207,14 @@ const (
 	replaceTimeout = 25 * time.Second
 )
 
-// Run sets one or two faults at a time, each for some seconds. When ctx ends, it lifts all faults.
-// After each fault it tries to replace nodes whose disk was destroyed.
+// Run injects one or two faults at a time, each for a few seconds. When ctx is done, it removes all
+// faults. After each fault it tries to replace nodes whose disk was destroyed.
 func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 	for ctx.Err() == nil {
 		var set []string
 		var lifts, patient []Lift
-		// Never set the same fault twice at a time, because lifting one would end the other.
+		// Choose distinct faults. If the same fault were injected twice, removing one instance
+		// would also remove the other.
 		chosen := p.rng.Perm(len(p.faults))[:min(1+p.rng.IntN(2), len(p.faults))]
 		for _, at := range chosen {
 			f := p.faults[at]

@@ -19,7 +19,9 @@ func TestPlanCountsEffects(t *testing.T) {
 				return func(ctx context.Context) error {
 					lifted[name]++
 					s.CountEffect(effect, "effects")
-					return ctx.Err() // must be nil: a Lift's context outlives the fault phase
+					// must be nil: the context passed to a Lift function is not canceled when the
+					// fault phase ends
+					return ctx.Err()
 				}, nil
 			}}
 		}

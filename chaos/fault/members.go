@@ -25,8 +25,9 @@ func memberFaults() []Fault {
 	}
 }
 
-// wipedNode empties a voter's disk and starts the node. Earlier quorums relied on its log, so it
-// must not rejoin by itself, even with its old join token. ReplaceDestroyed replaces it later.
+// wipedNode empties a voter's disk and starts the node. The node must not rejoin by itself, even
+// with its old join token, because it has lost log entries that counted toward earlier quorums.
+// ReplaceDestroyed replaces the node later.
 func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
 	if !s.C.MarkDestroyed(n, "wiped") {
@@ -47,7 +48,7 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	return func(ctx context.Context) error {
 		said := n.LogText()[from:]
 		if bytes.Contains(said, []byte("was a voter")) || bytes.Contains(said, []byte("token of another key")) {
-			s.CountSideEffect(1, "old join token refused")
+			s.CountSideEffect(1, "old join token rejected")
 		}
 		if voters, err := s.C.Voters(ctx); err == nil && n.Running() && len(voters) > 0 {
 			if st, err := s.C.Status(ctx, n); err == nil && st.GetLeaderId() != "" && !st.GetSealed() {
@@ -58,8 +59,9 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// removeInPartition removes a node while that node, the leader or any node is cut off. The removed
-// node's disk is emptied, and the node joins again later.
+// removeInPartition removes a node from the cluster during a partition. The partition cuts off the
+// removed node, the leader or a random node. The removed node's disk is emptied, and the node joins
+// again later.
 func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "removed") {
@@ -80,7 +82,8 @@ func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 		if err := lift(ctx); err != nil {
 			return err
 		}
-		s.awaitEffect(ctx, 6*time.Second) // a blocked removal can finish now that the partition has healed
+		// the partition has healed, so give a blocked member removal time to finish
+		s.awaitEffect(ctx, 6*time.Second)
 		return stop(ctx)
 	}, nil
 }
@@ -104,7 +107,8 @@ func (s *Env) retryChange(ctx context.Context, what string, call func(ctx contex
 	})
 }
 
-// someCut partitions one node from the others: n, the leader or a random node.
+// someCut cuts one node off from the others. It randomly picks the given node, the leader, or any
+// node.
 func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
 	return s.cutFor(s.isolationRules([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.CountSideEffect)
 }
@@ -112,7 +116,7 @@ func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
 // demoteInPartition demotes a voter while some node is cut off, and promotes it again later.
 func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
-	if !s.C.MarkDestroyed(n, "demoted") { // a demoted voter uses up one of the tolerated node failures
+	if !s.C.MarkDestroyed(n, "demoted") { // the cluster loses a voter, so count the node as failed
 		return nil, nil
 	}
 	lift, err := s.someCut(ctx, n)
@@ -133,7 +137,7 @@ func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 			return err
 		}
 		if err := s.C.Promote(ctx, n); err != nil {
-			s.Log("%v", err) // ReplaceDestroyed will replace the node
+			s.Log("%v", err) // the node stays marked as destroyed, so ReplaceDestroyed will replace it
 			return nil
 		}
 		s.C.UnmarkDestroyed(n)
@@ -141,9 +145,9 @@ func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// silentMember kills a node and enables the removal of unreachable members. With five voters the
-// node is removed; with three, no node may be. Nodes that another fault has cut off may be removed
-// too. All of them rejoin later.
+// silentMember kills a node and enables the automatic removal of unreachable members. A cluster of
+// five voters removes the node. A cluster of three must not remove any node. Nodes that another
+// fault has cut off may be removed too. All removed nodes rejoin later.
 func silentMember(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "silent") {
@@ -181,7 +185,8 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 		s.awaitEffect(ctx, 8*time.Second)
 		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			if !slices.Contains(s.C.Destroyed(), o) { // ReplaceDestroyed handles the destroyed nodes
+			// A node that is marked as destroyed stays allowed to exit until it is replaced.
+			if !slices.Contains(s.C.Destroyed(), o) {
 				o.AllowExit(false)
 			}
 		}
@@ -210,14 +215,14 @@ func transferLeader(ctx context.Context, s *Env) (Lift, error) {
 	}), nil
 }
 
-// quarantine quarantines a node and restarts it. The other nodes must withhold their shares, so it
-// must stay sealed until the quarantine is lifted.
+// quarantine quarantines a node and restarts it. The other nodes must not send it their key shares,
+// so it must stay sealed until the quarantine is lifted.
 func quarantine(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "quarantined") {
 		return nil, nil
 	}
-	var from atomic.Int64 // position in the node's log at its restart
+	var from atomic.Int64 // offset in the node's log output at which it restarted
 	stop := background(ctx, func(ctx context.Context) error {
 		for {
 			call, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -242,7 +247,7 @@ func quarantine(ctx context.Context, s *Env) (Lift, error) {
 			return err
 		}
 		if at := from.Load(); at > 0 {
-			sleep(ctx, 2*time.Second) // give the node time to unseal itself, which it must not do
+			sleep(ctx, 2*time.Second) // wait long enough to catch a node that wrongly unseals itself
 			if bytes.Contains(n.LogText()[at:], []byte("msg=unsealed")) {
 				s.reportViolation("%s is quarantined, was started and has its keys", n.Name)
 			} else if n.Running() {

@@ -23,7 +23,8 @@ func networkFaults() []Fault {
 	}
 }
 
-// cut drops packets until the fault ends. It counts as effective when it has dropped a packet.
+// cut drops the packets that match the rules until the fault is lifted. The fault counts as having
+// had an effect if at least one packet was dropped.
 func (s *Env) cut(rules []testbed.Rule) (Lift, error) { return s.cutFor(rules, s.CountEffect) }
 
 func (s *Env) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift, error) {

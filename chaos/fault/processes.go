@@ -30,8 +30,8 @@ func processFaults() []Fault {
 	}
 }
 
-// kill sends a signal to a node and waits for it to exit. It counts an effect if the process was
-// running.
+// kill sends a signal to a node and waits for it to exit. If the process was running, this counts
+// as an effect of the fault.
 func (s *Env) kill(sig syscall.Signal, n *testbed.Node) error {
 	ran := n.Running()
 	err := n.Stop(sig)
@@ -72,7 +72,7 @@ func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	}, n.Pause(true)
 }
 
-// restartStorm kills and restarts one node after the other.
+// restartStorm repeatedly kills and restarts a random node.
 func restartStorm(ctx context.Context, s *Env) (Lift, error) {
 	return background(ctx, func(ctx context.Context) error {
 		for ctx.Err() == nil {

@@ -17,7 +17,7 @@ import (
 type Attack struct {
 	Name   string
 	Rate   int    // new connections per second
-	frames []byte // HTTP/2 frames to send after the TLS handshake; nil sends only the ClientHello
+	frames []byte // HTTP/2 frames to send after the TLS handshake; if nil, only a TLS ClientHello is sent
 }
 
 // Attacks returns all attacks.
@@ -30,8 +30,9 @@ func Attacks() []Attack {
 	}
 }
 
-// silentCalls returns calls that send headers but no message. They compete for every kind of slot
-// that a node has for unauthenticated clients.
+// silentCalls returns the frames of gRPC calls that send headers but no message. A node limits
+// concurrent unauthenticated calls separately for each kind of call, and the methods below cover
+// all kinds.
 func silentCalls() []byte {
 	c := newCalls()
 	for range 25 {
@@ -43,7 +44,8 @@ func silentCalls() []byte {
 	return c.out
 }
 
-// halfMessages returns calls that announce a message of 32 KiB to 1 MiB, and send only 16 KB of it.
+// halfMessages returns the frames of gRPC calls that announce a message of 32 KiB to 1 MiB, but
+// send only 16 KB of it.
 func halfMessages() []byte {
 	c := newCalls()
 	for i := range 50 {
@@ -53,7 +55,8 @@ func halfMessages() []byte {
 	return c.out
 }
 
-// falseLogins returns calls with wrong passwords, unsigned tokens, wrong shares, or no token.
+// falseLogins returns the frames of gRPC calls with wrong passwords, unsigned tokens, wrong key
+// shares, or no token.
 func falseLogins() []byte {
 	part, long := base64.RawURLEncoding.EncodeToString, strings.Repeat("x", 600)
 	unsigned := part([]byte(`{"alg":"ES256","kid":"k"}`)) + "." +
@@ -104,7 +107,8 @@ func (c *calls) begin(method string) {
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
 		{"content-type", "application/grpc"}, {hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String()},
 	} {
-		// HPACK literal without indexing; both lengths are below 127, so each fits in one byte.
+		// Encode the header as an HPACK literal without indexing. The name and the value are
+		// shorter than 127 bytes, so each length fits in one byte.
 		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...)
 		headers = append(append(headers, byte(len(f[1]))), f[1]...)
 	}

@@ -22,13 +22,13 @@ type Origin string
 // Source address ranges that an Attacker can use.
 const (
 	FourAddresses Origin = "4 addresses"
-	OneNetwork    Origin = "one /48" // each connection comes from another /64
+	OneNetwork    Origin = "one /48" // each connection comes from a different /64 subnet
 )
 
 // Attacker is a group of unauthenticated clients. Set the fields, then call Run once.
 type Attacker struct {
 	Origin  Origin
-	Number  byte // selects the source addresses; different numbers do not overlap
+	Number  byte // selects the source addresses; attackers with different numbers use different addresses
 	Attacks []Attack
 	Nodes   []int // numbers of the target nodes; each attack is split evenly among them
 	Port    int
@@ -40,7 +40,7 @@ type Attacker struct {
 // hold is the maximum lifetime of a connection. It exceeds a node's handshake and message timeouts.
 const hold = 12 * time.Second
 
-// Run attacks until ctx ends, and returns when all connections are closed.
+// Run attacks until ctx is done, and returns when all connections are closed.
 func (c *Attacker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	hello := clientHello()

@@ -17,7 +17,7 @@ type Outcome string
 // Possible outcomes of a call.
 const (
 	OK      Outcome = "ok"
-	No      Outcome = "no"      // the call was refused and had no effect
+	No      Outcome = "no"      // the call was rejected and had no effect
 	Unknown Outcome = "unknown" // the call may have taken effect, or may still do so
 )
 
@@ -29,31 +29,33 @@ const (
 	Inject = "inject"
 	Login  = "login"
 	Revoke = "revoke"
-	UseOf  = "use" // a reveal that tests the token
+	UseOf  = "use" // a Reveal call that tests whether a token still works
 	Rotate = "rotate"
 	Backup = "backup"
 
-	Reread       = "reread"        // a reveal of a version by its number
-	RotatedLogin = "rotated-login" // a login at a server with the current value of a rotated secret
+	Reread       = "reread"        // a Reveal call for a specific version number
+	RotatedLogin = "rotated-login" // a login to Redis with the current value of a rotated secret
 
-	Lease      = "lease"       // a lease was issued; Token is its id
-	LeaseLogin = "lease-login" // a login at a server with a leased user
+	Lease      = "lease"       // a lease was issued; Event.Token holds the lease id
+	LeaseLogin = "lease-login" // a login to Redis with the credentials of a lease
 	LeaseRenew = "lease-renew"
-	LeaseEnd   = "lease-end" // revoked
+	LeaseEnd   = "lease-end" // a lease was revoked
 
 	// Watch events. They are not calls, so their outcome is always OK.
-	WatchStart = "watch-start" // a watch begins; Value lists the secrets that it watches
-	WatchAgain = "watch-again" // the watch is opened again from its cursor
-	WatchReset = "watch-reset" // the watch starts over and does not report what happened in between
-	Told       = "told"        // the watch reports a new current version
-	WatchEnd   = "watch-end"   // the watch ended by itself; Reason says why
+	WatchStart = "watch-start" // a watch begins; Event.Value lists the watched secrets
+	WatchAgain = "watch-again" // the watch reconnects and resumes from its cursor
+	// the watch starts over from the current state, skipping the events that it missed
+	WatchReset = "watch-reset"
+	Told       = "told"      // the watch reports a new current version
+	WatchEnd   = "watch-end" // the watch stopped without being closed by the client; Event.Reason says why
 )
 
 // Event is one call, or one event of a watch.
 type Event struct {
 	ID     int
 	Client string
-	// Principal is the caller. It is set only for calls whose audit record is checked against it.
+	// Principal is the caller. It is set only if the checker should verify that the call's audit
+	// record names this caller.
 	Principal string `json:",omitempty"`
 	Kind      string
 	Key       string `json:",omitempty"` // vault/path
@@ -61,9 +63,10 @@ type Event struct {
 	Value string `json:",omitempty"`
 	// CAS is the version that a compare-and-set requires.
 	CAS     uint32 `json:",omitempty"`
-	Version uint32 `json:",omitempty"` // written or released
-	Audit   uint64 `json:",omitempty"` // number of the audit record of a release
-	Token   string `json:",omitempty"` // name of the login that the call used or ended
+	Version uint32 `json:",omitempty"` // version that the call wrote or received
+	// sequence number of the audit record, if the call returned a secret value
+	Audit   uint64 `json:",omitempty"`
+	Token   string `json:",omitempty"` // name of the token that the call used or revoked
 	Request string `json:",omitempty"`
 
 	Call, Return time.Duration // times since the start of the run; Return is 0 if the call never returned
@@ -139,7 +142,8 @@ func (r *Recorder) keep(e Event) {
 	_, _ = r.out.Write(append(line, '\n')) // Recorder.Close reports write errors
 }
 
-// Close closes the file and returns all events. Calls that have not ended have the outcome Unknown.
+// Close closes the file and returns all events. Calls that have not returned yet get the outcome
+// Unknown.
 func (r *Recorder) Close() ([]Event, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

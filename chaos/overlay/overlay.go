@@ -13,13 +13,13 @@ import (
 	"strings"
 )
 
-// Edit replaces the text Old in a file with New. Old must occur exactly once, so an edit cannot
-// silently lose its effect when the source changes. If Old does not occur literally, it also
-// matches the same code with other line breaks. File is relative to the root of the source.
+// Edit replaces the text Old in a file with New. Old must occur exactly once, so that an edit
+// cannot silently stop working when the source changes. If there is no exact match, differences in
+// line breaks are ignored. File is relative to the root of the source tree.
 type Edit struct{ File, Old, New string }
 
-// Write writes the edited files to dir, and a file for `go build -overlay`. It returns the path of
-// that file.
+// Write writes the edited source files to dir, along with the JSON file for `go build -overlay`. It
+// returns the path of the JSON file.
 func Write(root, dir string, edits []Edit) (string, error) {
 	texts := map[string]string{}
 	for _, e := range edits {
@@ -43,8 +43,8 @@ func Write(root, dir string, edits []Edit) (string, error) {
 	}
 	replace := map[string]string{}
 	for path, text := range texts {
-		// The name must not end in .go. dir may be in the source tree, and `go build ./...` would
-		// find a package there.
+		// The file name must not end in .go. If dir is inside the source tree, `go build ./...`
+		// would otherwise treat dir as a package.
 		edited := filepath.Join(dir, strings.ReplaceAll(strings.TrimPrefix(path, "/"), "/", "_")+".edited")
 		if err := os.WriteFile(edited, []byte(text), 0o600); err != nil {
 			return "", err
@@ -80,8 +80,9 @@ func Build(ctx context.Context, root, overlay, pkg, out string) error {
 
 var token = regexp.MustCompile(`\w+|\S`)
 
-// findAll returns the start and end offsets of code in text. If there is no literal match, it
-// ignores white space and trailing commas between tokens.
+// findAll returns the start and end offsets of each occurrence of the `code` argument in text. If
+// there is no exact match, it searches again, ignoring white space and trailing commas between
+// tokens.
 func findAll(text, code string) [][]int {
 	if literal := regexp.MustCompile(regexp.QuoteMeta(code)).FindAllStringIndex(text, -1); literal != nil {
 		return literal

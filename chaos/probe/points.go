@@ -1,11 +1,12 @@
 package probe
 
 // Points are the names of the failpoints at which a process can kill itself. A name says what the
-// process has just done, or is about to do. Package probed inserts the failpoints into the source.
+// process has just done, or is about to do. The command chaos/probed inserts the failpoints into
+// the source.
 var Points = []string{
 	// Failpoints in writing the Raft log.
 	"log/before-store", "log/stored",
-	// Failpoints in applying an entry, which is one database batch.
+	// Failpoints in applying a Raft entry, which is written as one database batch.
 	"apply/before-batch", "apply/after-batch",
 	// Failpoints in proposing an entry and responding to the waiting callers.
 	"propose/before-raft", "propose/committed",

@@ -19,13 +19,13 @@ import (
 // unset, the probes do nothing.
 const Env = "HIZO_CHAOS_CONTROL"
 
-// Control is the control page of one node: memory that the chaos run shares with the node's
-// process. Both read and write it.
+// Control is a page of memory that the chaos test shares with one node's process, to control its
+// failpoints and its clock. Both sides read and write it.
 type Control struct {
 	clock atomic.Int64  // clock offset, in nanoseconds
 	armed atomic.Uint64 // armed failpoint, as a 1-based index into Points; 0 means none
-	pass  atomic.Int64  // number of hits of the armed point to skip before the process kills itself
-	held  atomic.Uint64 // failpoint at which the process blocks, numbered like armed
+	pass  atomic.Int64  // how many more times the process may pass the armed failpoint before it kills itself
+	held  atomic.Uint64 // failpoint at which the process blocks, as a 1-based index into Points; 0 means none
 	fired atomic.Uint64 // how often the process has killed itself
 	wrong atomic.Uint64 // how often the process has read a skewed clock
 	hits  [maxPoints]atomic.Uint64
@@ -38,7 +38,7 @@ const (
 
 var _ [pageSize - unsafe.Sizeof(Control{})]struct{} // checks at compile time that Control fits into the page
 
-// Open maps the control page in a file. It creates the file if necessary.
+// Open memory-maps the file at path as a Control. It creates the file if necessary.
 func Open(path string) (*Control, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -55,14 +55,14 @@ func Open(path string) (*Control, error) {
 	return (*Control)(unsafe.Pointer(&page[0])), nil
 }
 
-// Arm makes the process kill itself at a failpoint. The argument pass is the number of hits to skip
-// first.
+// Arm makes the process kill itself at a failpoint, after it has passed that failpoint `pass`
+// times.
 func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
 	c.armed.Store(uint64(pointNumbers()[point]))
 }
 
-// Hold blocks any goroutine that reaches the point, until Hold("") is called.
+// Hold blocks any goroutine that reaches the failpoint, until Hold("") is called.
 func (c *Control) Hold(point string) { c.held.Store(uint64(pointNumbers()[point])) }
 
 // Disarm undoes Arm.
@@ -71,16 +71,18 @@ func (c *Control) Disarm() { c.armed.Store(0) }
 // Fired returns how often the process has killed itself.
 func (c *Control) Fired() uint64 { return c.fired.Load() }
 
-// Hits returns how often the process has reached a point.
+// Hits returns how often the process has reached a failpoint.
 func (c *Control) Hits(point string) uint64 { return c.hits[pointNumbers()[point]].Load() }
 
 // Skewed returns how often the process has read a skewed clock.
 func (c *Control) Skewed() uint64 { return c.wrong.Load() }
 
-// SetClock sets the process's clock ahead of the machine's clock, or behind it.
+// SetClock sets the offset of the process's clock from the machine's clock. The offset may be
+// negative.
 func (c *Control) SetClock(ahead time.Duration) { c.clock.Store(int64(ahead)) }
 
-// pointNumbers maps the name of each point to its number. Unknown names map to 0.
+// pointNumbers maps the name of each failpoint to its 1-based index in Points. Unknown names map to
+// 0.
 var pointNumbers = sync.OnceValue(func() map[string]int {
 	m := make(map[string]int, len(Points))
 	for i, name := range Points {
@@ -89,7 +91,7 @@ var pointNumbers = sync.OnceValue(func() map[string]int {
 	return m
 })
 
-// control is the control page of this process, or nil.
+// control returns the Control of this process, or nil if the environment variable Env is unset.
 var control = sync.OnceValue(func() *Control {
 	path := os.Getenv(Env)
 	if path == "" {
@@ -124,7 +126,7 @@ func Hit(point string) {
 	select {} // block until SIGKILL takes effect
 }
 
-// Now returns the time of the process's clock.
+// Now returns the current time, shifted by the offset from Control.SetClock.
 func Now() time.Time {
 	if c := control(); c != nil {
 		if ahead := c.clock.Load(); ahead != 0 {

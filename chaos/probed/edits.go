@@ -11,8 +11,9 @@ func imports(file string) overlay.Edit {
 }
 
 // edits are the source changes of the instrumented build. They insert the failpoints of package
-// probe and an adjustable clock, allow unreachable members to be removed sooner, and keep fewer
-// Raft log entries, so that a node needs a snapshot after a few seconds of downtime.
+// probe and an adjustable clock. They also let the cluster remove unreachable members sooner, and
+// keep fewer Raft log entries. With the shorter log, a node needs a snapshot after only a few
+// seconds of downtime.
 var edits = []overlay.Edit{
 	imports("cluster/logstore/store.go"),
 	{

@@ -1,4 +1,5 @@
-// Command probed builds hizod with the probes of package probe, for chaos runs.
+// Command probed builds hizod for chaos runs, with the failpoints and the adjustable clock of
+// package probe.
 package main
 
 import (

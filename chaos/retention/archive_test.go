@@ -65,7 +65,8 @@ func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 func TestLeaderCannotPruneEarly(t *testing.T) {
 	w, _ := archived(t, 1)
 	objects := w.objects(0)
-	// a missing object keeps the leader's background task from pruning
+	// Remove an archive object, so that the leader's background task does not prune records by
+	// itself.
 	check(t, os.Remove(filepath.Join(w.dir, objects[0].Name)))
 	prune := func(what string, want fsm.Code, from, to uint64) {
 		t.Helper()

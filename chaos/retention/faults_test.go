@@ -73,8 +73,8 @@ func TestRecordsOfAWrongClockAreDropped(t *testing.T) {
 	w.pruned(misdated)
 }
 
-// If the leader stores an archive object but fails to record it in the cluster's state, its retries
-// must not store more copies, because locked objects cannot be deleted.
+// The leader may store an archive object but fail to record it in the cluster's state. Its retries
+// must then not store more copies, because locked objects cannot be deleted.
 func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 	t.Parallel()
 	w := start(t, 3)

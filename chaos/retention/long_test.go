@@ -117,8 +117,9 @@ func TestLongLog_Slow(t *testing.T) {
 	took("verified and searched the restored log")
 }
 
-// fill writes n records over 90 days through Raft. The records are copies of a real reveal, by
-// other users and of other secrets. Their private parts are random bytes of the real length.
+// fill writes n audit records through Raft, spread over 90 days. Each is a copy of a real reveal
+// record with a different user and secret. Their encrypted parts are random bytes of the real
+// length.
 func (w *fixture) fill(n int) {
 	const batch, writers = 50, 32
 	w.Vault("ml")

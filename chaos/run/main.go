@@ -65,8 +65,8 @@ func main() {
 	os.Exit(runSeeds(o))
 }
 
-// runSeeds runs all seeds and returns the exit code, which is 1 after a violation or if a run could
-// not start.
+// runSeeds executes one chaos run per random seed, and returns the exit code. The code is 1 if a
+// run found a violation or could not start.
 func runSeeds(o options) int {
 	var missing *testbed.MissingError
 	if err := testbed.Isolate(); errors.As(err, &missing) && !o.require {

@@ -24,25 +24,25 @@ import (
 	"github.com/hizo/hizo/chaos/workload"
 )
 
-// result is the result of one seed.
+// result is the result of one chaos run.
 type result struct {
 	Seed       uint64
 	Nodes      int
 	Seconds    float64        // duration of the fault phase
 	Calls      map[string]int // number of calls, keyed by "kind/outcome"
-	Linear     int            // calls that the linearizability check used
-	Revoked    int            // calls that were denied after a revocation
+	Linear     int            // calls that were checked for linearizability
+	Revoked    int            // calls that were denied because their token was revoked
 	Reread     int            // versions that were read back at the end
 	Rotated    int            // rotations that finished
 	Leased     int            // leases issued
 	Backups    int            // verified backups
 	Told       int            // watch events received
-	Resets     int            // watch resets received
+	Resets     int            // times that a watch had to start over
 	Records    uint64         // records in the audit log
-	Notes      int            // checkpoints that were seen during the run
+	Notes      int            // signed audit checkpoints that were seen during the run
 	Captured   int64          // bytes of captured network traffic
 	States     int            // nodes whose states were compared at the end
-	Faults     map[string]int // how often each fault was set
+	Faults     map[string]int // how often each fault was injected
 	Took       map[string]int // how often each fault had an effect
 	Effects    map[string]int // number of effects, by fault and kind of effect
 	Topology   topology
@@ -63,7 +63,7 @@ func (r *result) line() string {
 	for _, name := range slices.Sorted(maps.Keys(r.Faults)) {
 		faults = append(faults, fmt.Sprintf("%s %d/%d", name, r.Took[name], r.Faults[name]))
 	}
-	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
+	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d rejections after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
 		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told,
 		r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
 }
@@ -136,7 +136,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 		return nil, err
 	}
 
-	// Safety: calls may fail during faults, but no response may be wrong.
+	// Safety phase: calls may fail while faults are injected, but no response may be wrong.
 	working, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -156,7 +156,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 		r.Violations = append(r.Violations, "fault: "+v)
 	}
 
-	// Liveness: without faults, the cluster must work again.
+	// Liveness phase: once the faults are removed, the cluster must work again.
 	begun := time.Now()
 	whole, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
@@ -195,8 +195,8 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	return r, nil
 }
 
-// progress waits until a call of every kind has succeeded. The calls come from the clients that
-// also ran during the faults.
+// progress waits until a new call of every kind has succeeded. The calls come from the same clients
+// that ran during the faults, so the clients must have recovered too.
 func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	kinds := []string{
 		history.Put, history.CAS, history.Reveal, history.Inject, history.Login, history.UseOf, history.Revoke,
@@ -308,7 +308,7 @@ func (r *result) runCheckers(
 // with a broken disk.
 var crashed = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|goroutine \d+ \[.*)$`)
 
-// exportAudit exports the audit log up to at least sequence number last. An export ends at the
+// exportAudit exports the audit log at least up to the given sequence number. An export ends at the
 // newest signed checkpoint, so exportAudit first creates a backup, which forces a new checkpoint.
 func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, error) {
 	var out bytes.Buffer
@@ -347,7 +347,8 @@ func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, 
 }
 
 // findLeaks searches disks, logs and the captured network traffic for secret values. It also
-// searches the traffic for names, which may be stored on disk but must not be sent unencrypted.
+// searches the traffic for the strings in the `readable` map, which may be stored on disk but must
+// not be sent unencrypted.
 func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 	var needles []check.Needle
 	for i, v := range values {
@@ -377,7 +378,8 @@ func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 		dirs = append(dirs, n.Dir)
 	}
 	for _, dir := range dirs {
-		// Skip the mounted directory "data", because its files are also in "disk".
+		// With simulated disks, "data" is a mount point that shows the files in "disk". Skip it, so
+		// that the files are not scanned twice.
 		more, files, err := scanner.Tree(dir, func(rel string) bool { return c.Disks && rel == "data" })
 		if err != nil || files == 0 {
 			out = append(out, fmt.Sprintf("canary: %s: %d files: %v", dir, files, err))

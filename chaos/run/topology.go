@@ -8,15 +8,16 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// topology describes the cluster of a seed.
+// topology describes the cluster of one chaos run.
 type topology struct {
 	Nodes  int
 	HSM    string
-	Probed bool // whether hizod is built with probes
+	Probed bool // whether hizod is built with failpoints (package probe)
 	Disks  bool // whether the nodes use simulated disks
 }
 
-// topology returns the cluster of a seed. The seed determines every setting that no flag has set.
+// topology returns the cluster settings for a run. Settings that no flag specifies are chosen at
+// random from the seed.
 func (o options) topology(seed uint64) topology {
 	rng := rand.New(rand.NewPCG(seed, 0x301d))
 	w := topology{Nodes: o.nodes, HSM: o.hsm}

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// total adds up the results of several seeds.
+// total adds up the results of several chaos runs.
 type total struct {
 	seeds, violated                                     int
 	seconds                                             float64
@@ -90,7 +90,7 @@ func (t *total) print(w io.Writer) {
 		"%d seeds (%d of five nodes, %d with probes, %d on disks that obey), %.0f s with faults, %d with violations.\n",
 		t.seeds, t.five, t.probed, t.disks, t.seconds, t.violated)
 	fmt.Fprintf(w,
-		"%d calls (%d unknown, %d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told, %d audit records, %d checkpoints, %d replicas equal, %.1f GB captured.\n",
+		"%d calls (%d unknown, %d in order), %d rejections after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told, %d audit records, %d checkpoints, %d replicas equal, %.1f GB captured.\n",
 		t.calls, t.unknown, t.linear, t.revoked, t.reread, t.rotated, t.leased, t.backups, t.told, t.records, t.notes,
 		t.replicas, float64(t.captured)/1e9)
 	fmt.Fprintf(w, "Whole again after %.1f s (median), %.1f s at most. Faults set, and how often they took effect:\n",

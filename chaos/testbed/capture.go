@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Capture writes every frame that crosses the bridge to a file, with its headers. The run searches
-// the file for secrets.
+// Capture writes every Ethernet frame that crosses the testbed's network bridge to a file,
+// including the headers. A chaos run searches the file for leaked secrets.
 type Capture struct {
 	fd   int
 	out  *os.File
@@ -26,8 +26,9 @@ func NewCapture(path string) (*Capture, error) {
 	if err != nil {
 		return nil, fmt.Errorf("capture: %w", err)
 	}
-	// Listen on all links, because a frame between two bridge ports is visible only at those ports.
-	// Without root, the system limit caps the buffer size; Close reports lost frames.
+	// The socket listens on all links, because a frame between two bridge ports is visible only at
+	// those ports. Request a large receive buffer, so that frames are not lost. Without root, the
+	// system may grant less. Close reports an error if too many frames were lost.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<20)
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20)
 	if err := errors.Join(
@@ -60,7 +61,8 @@ func isRedisFrame(frame []byte) bool {
 		(binary.BigEndian.Uint16(ports) == redisPort || binary.BigEndian.Uint16(ports[2:]) == redisPort)
 }
 
-// maxCapture is the maximum size of the file. A run of ten minutes needs less.
+// maxCapture is the maximum size of the capture file in bytes. It is enough for a run of ten
+// minutes.
 const maxCapture = 2 << 30
 
 func (c *Capture) read() error {
@@ -80,7 +82,8 @@ func (c *Capture) read() error {
 		case err != nil:
 			return fmt.Errorf("capture: %w", err)
 		}
-		// Skip the traffic with Redis. It has no TLS here, so it contains passwords in plain text.
+		// Skip loopback and Redis traffic. The test Redis does not use TLS, so its traffic contains
+		// passwords in plain text.
 		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Hatype == unix.ARPHRD_LOOPBACK || isRedisFrame(buf[:n]) {
 			continue
 		}
@@ -93,8 +96,8 @@ func (c *Capture) read() error {
 	}
 }
 
-// Close ends the capture and returns the size of the file. It returns an error if more than one in
-// a hundred frames was lost.
+// Close stops the capture and returns the size of the file. It returns an error if more than 1% of
+// the frames were lost.
 func (c *Capture) Close() (int64, error) {
 	close(c.stop)
 	var err error

@@ -32,28 +32,30 @@ type Config struct {
 	Dir   string // working directory; must be empty for New
 	Hizod string // path of the hizod binary
 	Nodes int
-	HSM   string // "softhsm" or "software"; Loopback also accepts "auto"
-	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`, and
-	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and
-	// works with the hizod of other commits. It has no Net, Trust, Password or Shares.
+	HSM   string // "softhsm" or "software"; may also be "auto" if Loopback is set
+	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`. The
+	// Config fields below are then ignored. Such a cluster needs no privileges, can run next to
+	// other clusters, and works with a hizod built from another commit. The Net, Trust, Password
+	// and Shares fields of the Cluster are not set.
 	Loopback bool
-	// Probed means that the program was built with probes (package probed).
+	// Probed means that hizod was built with failpoints and an adjustable clock (see chaos/probed).
 	Probed bool
 	// Disks puts each data directory on a simulated disk that can fail (package disk).
 	Disks bool
 	// Splice makes followers forward client connections to the leader.
 	Splice bool
-	// SnapshotMiB is raft.snapshot_mib. The default is 1, so that a short run has snapshots.
+	// SnapshotMiB is the value of the raft.snapshot_mib setting. The default is 1, so that nodes
+	// take snapshots even in a short run.
 	SnapshotMiB int
 	// WAN sets raft.profile to wan.
 	WAN bool
-	// Preferred is the number of the node that has raft.preferred_leader; 0: none.
+	// Preferred is the number of the node that has raft.preferred_leader set, or 0 for none.
 	Preferred int
 	// Metrics makes the nodes serve metrics at Node.MetricsURL.
 	Metrics bool
 }
 
-// Threshold is the number of operator shares, out of three, needed to unseal the cluster.
+// Threshold is the number of key holder shares, out of three, needed to unseal the cluster.
 const Threshold = 2
 
 // Cluster is a cluster in the testbed.
@@ -62,14 +64,14 @@ type Cluster struct {
 	Net   *Network
 	Nodes []*Node
 	CA    []byte
-	Trust string // content of the trust file
+	Trust string // content of the trust file, which is used to verify audit logs and backups
 	// Admin has the roles SecurityEngineer, Operator and Auditor. Its token stays valid for the
 	// whole run.
 	Admin *client.Client
 	token string
 
-	Password string   // password of the user admin
-	Shares   []string // the operators' key shares
+	Password string   // password of the user "admin"
+	Shares   []string // the key holders' key shares
 
 	externalClients atomic.Int32
 
@@ -178,7 +180,7 @@ func (c *Cluster) Client(token string) (*client.Client, error) {
 	return client.New(cfg)
 }
 
-// Await calls check until it returns nil. If ctx ends first, Await returns check's last error.
+// Await calls check until it returns nil. If ctx is done first, Await returns check's last error.
 func Await(ctx context.Context, what string, check func(ctx context.Context) error) error {
 	for {
 		try, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -195,8 +197,8 @@ func Await(ctx context.Context, what string, check func(ctx context.Context) err
 	}
 }
 
-// Bootstrap initializes the cluster on n1, creates the administrator, and joins the other nodes. It
-// returns when all nodes are voters with a share.
+// Bootstrap initializes the cluster on the first node, creates the administrator, and joins the
+// other nodes. It returns when every node is a voter and holds a key share.
 func (c *Cluster) Bootstrap(ctx context.Context) error {
 	first := c.Nodes[0]
 	var file bootstrap.File
@@ -210,14 +212,14 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var operators []string
+	var keyHolders []string
 	var identities []age.Identity
 	for range 3 {
 		id, err := age.GenerateHybridIdentity()
 		if err != nil {
 			return err
 		}
-		operators, identities = append(operators, id.Recipient().String()), append(identities, id)
+		keyHolders, identities = append(keyHolders, id.Recipient().String()), append(identities, id)
 	}
 	pinned, err := client.New(client.Config{Addrs: []string{first.ClientAddr()}, PinnedKey: &pin})
 	if err != nil {
@@ -225,13 +227,13 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	}
 	defer pinned.Close()
 	init, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{
-		BootstrapToken: file.Token, Name: "chaos", Operators: operators, Threshold: Threshold,
+		BootstrapToken: file.Token, Name: "chaos", KeyHolders: keyHolders, Threshold: Threshold,
 	})
 	if err != nil {
 		return fmt.Errorf("init: %w", err)
 	}
 	c.CA, c.Trust = init.GetCaPem(), init.GetTrust()
-	for _, file := range init.GetOperatorShares() {
+	for _, file := range init.GetKeyHolderShares() {
 		opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), identities...)
 		if err != nil {
 			return err
@@ -271,7 +273,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ballast"}); err != nil {
 		return err
 	}
-	// A run is short, so members become voters sooner than usual.
+	// Shorten the time until a new member becomes a voter, because test runs are short.
 	if _, err := c.Admin.Cluster().SetMembership(ctx,
 		&hizov1.SetMembershipRequest{StabilizeMs: new(int64(500))}); err != nil {
 		return err
@@ -284,8 +286,8 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// AwaitHealthy waits until every node is an unsealed voter with a share, and all have the same
-// leader.
+// AwaitHealthy waits until every node is an unsealed voter that holds a key share, and all nodes
+// report the same leader.
 func (c *Cluster) AwaitHealthy(ctx context.Context) error {
 	return Await(ctx, "the cluster is healthy", func(ctx context.Context) error {
 		leader := ""

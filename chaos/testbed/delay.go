@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Delay makes the connection between a node and the bridge slow. It takes the node's veth pair out
+// Delay adds latency to the link between a node and the bridge. It takes the node's veth pair out
 // of the bridge and forwards the frames itself after a delay (packet(7)). This needs no kernel
 // module, and existing connections stay open.
 //
@@ -33,8 +33,8 @@ func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 	return newDelay(node, func([]byte) span { return span{least, most} })
 }
 
-// NewLatency delays each IPv4 packet from and to a node by oneWay(source, destination), with 10 %
-// jitter. A packet between two nodes passes through the Delay of both.
+// NewLatency delays each IPv4 packet from and to a node by oneWay(source, destination), with 10%
+// jitter. A packet between two nodes passes through both nodes' Delays.
 func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
 	const ip = 10 + 14 // offset of the IP header, after the virtio and Ethernet headers
 	return newDelay(node, func(data []byte) span {
@@ -46,7 +46,7 @@ func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Dela
 	})
 }
 
-// span is the range of a frame's delay. Frames with the same span keep their order.
+// span is the minimum and maximum delay of a frame. Frames with equal spans are not reordered.
 type span struct{ least, most time.Duration }
 
 func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
@@ -61,8 +61,8 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		// Turn ARP off. Otherwise the veth would answer for the bridge's address, and frames for
-		// clients would bypass the delay.
+		// Turn ARP off. Otherwise the veth would reply to ARP requests for the bridge's address,
+		// and frames sent to clients would bypass the delay.
 		{"link", "set", veth, "arp", "off", "nomaster"},
 	} {
 		if err := run("ip", args...); err != nil {

@@ -13,18 +13,18 @@ import (
 	"github.com/hizo/hizo/api/client"
 )
 
-// All addresses of these networks are local to the testbed's network namespace, so clients can use
-// any of them as their source address.
+// These networks simulate external clients. All their addresses are local to the testbed's network
+// namespace, so a client can use any of them as its source address.
 const (
 	externalNet  = "10.78.0.0/16"
 	externalNet6 = "fd78::/32"
 )
 
-// ExternalAddr returns an IPv4 address for DialFrom.
+// ExternalAddr returns the IPv4 address of a simulated external client, for use with DialFrom.
 func ExternalAddr(group, host byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 78, group, host}) }
 
-// ExternalAddr6 returns an IPv6 address for DialFrom. The group argument selects a /48, and subnet
-// selects a /64 within it.
+// ExternalAddr6 returns the IPv6 address of a simulated external client, for use with DialFrom. The
+// group argument selects a /48, and subnet selects a /64 within it.
 func ExternalAddr6(group byte, subnet uint16) netip.Addr {
 	return netip.AddrFrom16([16]byte{0xfd, 0x78, 5: group, 6: byte(subnet >> 8), 7: byte(subnet), 15: 1})
 }

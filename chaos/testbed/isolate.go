@@ -56,12 +56,14 @@ func reexec() error {
 		attr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: uid, Size: 1}}
 		attr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	} else {
-		// Without this, mounts would also appear outside of the namespace.
+		// Create the mount namespace with Unshareflags, because Go then also makes all mounts
+		// private. With Cloneflags, new mounts would propagate to the host.
 		attr.Unshareflags = unix.CLONE_NEWNS
 		attr.Cloneflags &^= unix.CLONE_NEWNS
 	}
 	cmd.SysProcAttr = attr
-	// Pdeathsig kills the process when the thread that started it ends.
+	// Keep this OS thread alive, because Pdeathsig kills the child when the thread that started it
+	// exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {

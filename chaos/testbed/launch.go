@@ -31,7 +31,8 @@ func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	if cfg.Dir, err = filepath.Abs(filepath.Join(cfg.Dir, "cluster")); err != nil {
 		return nil, err
 	}
-	// The nodes run a copy of hizod, so that they restart with the same binary after a rebuild.
+	// The nodes run a private copy of hizod, so that rebuilding hizod during a run does not affect
+	// nodes that restart.
 	cfg.Hizod = filepath.Join(cfg.Dir, "hizod")
 	if err := errors.Join(os.RemoveAll(cfg.Dir), os.MkdirAll(cfg.Dir, 0o700),
 		os.WriteFile(cfg.Hizod, program, 0o700)); err != nil {

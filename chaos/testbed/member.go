@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// MarkDestroyed must be called before a fault destroys a node's disk. It returns false if the
-// cluster could not tolerate the loss of another disk; the fault must then leave the disk alone.
+// MarkDestroyed records that a fault is about to destroy a node's disk. Call it before touching the
+// disk. If it returns false, the cluster cannot tolerate the loss of another disk, and the fault
+// must not destroy this one.
 func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,9 +61,9 @@ func (c *Cluster) ReplaceDestroyed(ctx context.Context) error {
 	return nil
 }
 
-// Replace replaces a node with a destroyed disk as documented: the node is removed and joins again
-// under its old name. With newKey it has a new identity key. Replace can be called again after it
-// failed.
+// Replace replaces a node whose disk was destroyed, following the documented procedure: the node is
+// removed, and joins again under its old name. If newKey is true, the node gets a new identity key.
+// Replace can be retried after a failure.
 func (c *Cluster) Replace(ctx context.Context, n *Node, newKey bool) error {
 	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return err
@@ -93,7 +94,8 @@ func (c *Cluster) awaitVoter(ctx context.Context, n *Node) error {
 	})
 }
 
-// Promote makes a demoted node a voter again, and waits until it holds a share.
+// Promote makes a demoted node a voter again, and waits until the node holds a share of the root
+// key.
 func (c *Cluster) Promote(ctx context.Context, n *Node) error {
 	err := Await(ctx, n.Name+" is promoted", func(ctx context.Context) error {
 		m, err := c.Member(ctx, n)
@@ -109,7 +111,8 @@ func (c *Cluster) Promote(ctx context.Context, n *Node) error {
 	return c.awaitVoter(ctx, n)
 }
 
-// LiftQuarantine releases a node from quarantine, and waits until it is a voter with a share.
+// LiftQuarantine releases a node from quarantine, and waits until the node is a voter and holds a
+// share of the root key.
 func (c *Cluster) LiftQuarantine(ctx context.Context, n *Node) error {
 	err := Await(ctx, n.Name+" is out of quarantine", func(ctx context.Context) error {
 		m, err := c.Member(ctx, n)
@@ -179,8 +182,9 @@ func (c *Cluster) Member(ctx context.Context, n *Node) (*hizov1.Member, error) {
 	return nil, nil
 }
 
-// Wipe deletes the data directory of a stopped node, and configures the node to join. With newKey
-// it also creates a new HSM token. The old join token stays in its file, as on a real machine.
+// Wipe deletes the data of a stopped node, and configures the node to join the cluster at its next
+// start. If newKey is true, Wipe also replaces the node's SoftHSM token, which holds its identity
+// key. The old join token file is left in place, as it would be on a real machine.
 func (c *Cluster) Wipe(n *Node, newKey bool) error {
 	entries, err := os.ReadDir(n.Data())
 	if err != nil {
@@ -210,7 +214,8 @@ func (c *Cluster) Wipe(n *Node, newKey bool) error {
 		0o600)
 }
 
-// admit gives a waiting node its join token and approves it.
+// admit gives a join token to a node that is waiting to join, and then approves the node as a
+// member.
 func (c *Cluster) admit(ctx context.Context, n *Node) error {
 	given := false
 	return Await(ctx, n.Name+" is approved", func(ctx context.Context) error {

@@ -9,8 +9,9 @@ import (
 	"sync"
 )
 
-// Network connects the nodes' network namespaces by a bridge. Its rules say which packets are
-// dropped. Each change replaces all rules, so nothing remains of a fault that has ended.
+// Network connects the nodes' network namespaces through a bridge, and drops packets according to
+// its rules. Each change rewrites the whole nftables rule set, so a lifted fault leaves no rules
+// behind.
 type Network struct {
 	nodes int
 
@@ -23,7 +24,7 @@ type Network struct {
 // node, but not from clients.
 type Rule struct {
 	From, To int
-	Port     int // destination or source port; 0: all
+	Port     int // destination or source port; 0 matches all ports
 	UDP      bool
 	Percent  int // percentage of packets to drop; 0 means all
 }
@@ -36,8 +37,8 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		// Give the bridge a fixed MAC address. By default it takes the address of a port, which a
-		// Delay may detach.
+		// Give the bridge a fixed MAC address. By default, a bridge uses the MAC address of one of
+		// its ports, so its address would change when a Delay fault detaches that port.
 		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"},
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
@@ -104,8 +105,8 @@ func counterName(fault string) string { return "of_" + strings.ReplaceAll(fault,
 
 var counterPattern = regexp.MustCompile(`counter (of_\w+) \{\s*packets (\d+) `)
 
-// collectCounters adds up the counters of a node's rules. It is called before the rules are
-// replaced.
+// collectCounters adds a node's nftables packet counters to n.dropped. Call it before replacing the
+// node's rules, which resets the counters.
 func (n *Network) collectCounters(node int) {
 	out, err := exec.Command("ip", "netns", "exec", namespace(node), "nft", "list", "counters", "table", "inet",
 		"chaos").Output()
@@ -171,7 +172,7 @@ func (r Rule) drop(parts []string, counter string) string {
 	return text + " counter name " + counter + " drop"
 }
 
-// Between returns the rules that cut all nodes of a off from all nodes of b, in both directions.
+// Between returns the rules that drop all packets between two groups of nodes, in both directions.
 func Between(a, b []int) []Rule {
 	var rules []Rule
 	for _, x := range a {
@@ -186,7 +187,8 @@ func Between(a, b []int) []Rule {
 func RemoveNetwork(nodes int) {
 	for i := 1; i <= nodes; i++ {
 		_ = run("ip", "netns", "del", namespace(i))
-		// Delete the veth explicitly: the kernel deletes it with the namespace, but asynchronously.
+		// Delete the veth device explicitly. The kernel would delete it along with the namespace,
+		// but only after a delay.
 		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i))
 	}
 	_ = run("ip", "link", "del", "br0")

@@ -32,17 +32,19 @@ type Node struct {
 	cmd    *exec.Cmd
 	done   chan struct{}
 	paused bool // whether the process is paused by SIGSTOP
-	// crashes counts unexpected exits of the process. allowedExits and selfKills count the exits
-	// that a fault allowed.
+	// These fields count exits of the process: unexpected exits, exits while AllowExit was in
+	// effect, and exits while AllowSelfKill was in effect.
 	crashes      int
 	allowedExits int
 	selfKills    int
 	exitFaults   int  // number of active faults that allow the process to exit
 	killFaults   int  // number of active faults that make the process kill itself
 	stopping     bool // whether Stop was called
-	// Control controls the probes. It is nil if the program has none.
+	// Control drives the test probes that are compiled into hizod. It is nil if the binary was
+	// built without probes.
 	Control *probe.Control
-	// Disk is the simulated disk with the data directory, or nil.
+	// Disk is the simulated disk that holds the data directory. It is nil if the node uses a real
+	// disk.
 	Disk *disk.Disk
 }
 
@@ -53,7 +55,7 @@ func (n *Node) ClientAddr() string {
 
 const metricsPort = "9100"
 
-// MetricsURL returns the URL of the node's metrics, which needs Config.Metrics.
+// MetricsURL returns the URL of the node's metrics. They are served only if Config.Metrics is set.
 func (n *Node) MetricsURL() string {
 	return "http://" + net.JoinHostPort(Addr(n.Number), metricsPort) + "/metrics"
 }
@@ -67,8 +69,8 @@ func (n *Node) Data() string {
 	return n.Path("data")
 }
 
-// InvalidateCache must be called after files in Data were changed, so that the process sees the
-// changes.
+// InvalidateCache drops the cache of the node's simulated disk. Call it after changing files below
+// the Data path, so that the process sees the changes.
 func (n *Node) InvalidateCache() error {
 	if n.Disk == nil {
 		return nil
@@ -79,7 +81,8 @@ func (n *Node) InvalidateCache() error {
 // Path returns a path in the node's directory.
 func (n *Node) Path(elem ...string) string { return filepath.Join(append([]string{n.Dir}, elem...)...) }
 
-// Start starts the process if it is not running. extra is added to its environment.
+// Start starts the process if it is not running. The arguments are additional environment
+// variables.
 func (n *Node) Start(extra ...string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -103,7 +106,7 @@ func (n *Node) Start(extra ...string) error {
 	done := make(chan struct{})
 	n.cmd, n.done, n.paused, n.stopping = cmd, done, false, false
 	go func() {
-		_ = cmd.Wait() // the exit status is in cmd.ProcessState
+		_ = cmd.Wait()
 		n.mu.Lock()
 		status, _ := cmd.ProcessState.Sys().(syscall.WaitStatus)
 		killed := status.Signaled() && status.Signal() == syscall.SIGKILL
@@ -164,7 +167,7 @@ func (n *Node) running() bool {
 	}
 }
 
-// Running reports whether the process exists. It may be paused.
+// Running reports whether the process exists. A paused process counts as running.
 func (n *Node) Running() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -195,7 +198,7 @@ func (n *Node) countFault(faults *int, may bool) {
 	}
 }
 
-// ForbidExit cancels all calls of AllowExit.
+// ForbidExit undoes all calls of AllowExit, so that an exit counts as a crash again.
 func (n *Node) ForbidExit() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -227,8 +230,8 @@ func (n *Node) Paused() bool {
 	return err == nil && bytes.Contains(stat, []byte(") T "))
 }
 
-// Stop sends SIGKILL or SIGTERM, and waits for the process to exit. After 15 s it kills the process
-// and returns an error.
+// Stop sends sig (SIGKILL or SIGTERM) to the process, and waits for it to exit. If the process is
+// still running after 15 s, Stop kills it and returns an error.
 func (n *Node) Stop(sig syscall.Signal) error {
 	n.mu.Lock()
 	if !n.running() {
@@ -256,7 +259,7 @@ func (n *Node) Stop(sig syscall.Signal) error {
 	}
 }
 
-// Pause pauses the process (SIGSTOP), or continues it.
+// Pause pauses the process (SIGSTOP) if the argument is true, and resumes it (SIGCONT) otherwise.
 func (n *Node) Pause(on bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProcValue returns the number that follows "key:" in /proc/PID/file, such as VmHWM in status
-// (proc(5)). The unit is that of the file.
+// ProcValue returns the number that follows "key:" in /proc/PID/file (see proc(5)). For example,
+// file may be "status" and key "VmHWM". The number is in the unit that the file uses.
 func ProcValue(pid int, file, key string) (value int64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
 	if err != nil {

@@ -18,11 +18,11 @@ import (
 // Redis is a Redis server whose passwords the cluster rotates. It runs in the clients' network
 // namespace, so every node reaches it over the bridge, and no fault cuts it off.
 type Redis struct {
-	Password string // password of the user admin
+	Password string // password of the Redis user "admin"
 	cmd      *exec.Cmd
 }
 
-// Addresses of Redis on the bridge.
+// The address at which the nodes and clients reach Redis.
 const (
 	RedisHost = "10.77.0.254"
 	RedisPort = "6379"
@@ -108,6 +108,6 @@ func (r *Redis) Passwords(ctx context.Context, user string) ([]string, error) {
 // Close stops Redis.
 func (r *Redis) Close() error {
 	_ = r.cmd.Process.Kill()
-	_ = r.cmd.Wait() // Wait only reports the kill signal
+	_ = r.cmd.Wait() // Wait always returns an error here, because the process was killed
 	return nil
 }

@@ -27,7 +27,8 @@ func (w *Workload) backups(ctx context.Context) {
 		w.Record.End(e)
 		select {
 		case <-ctx.Done():
-		case <-time.After(500 * time.Millisecond): // pause, because each backup copies the whole state
+		// limit the load, because each backup copies the whole database
+		case <-time.After(500 * time.Millisecond):
 		}
 	}
 }

@@ -23,7 +23,8 @@ const (
 	leaseTTL  = 5 * time.Second
 )
 
-// setupLeases creates the lease role with which the workload "job" leases users in Redis.
+// setupLeases creates the lease role that lets the workload identity "job" obtain temporary Redis
+// users.
 func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	if w.Redis == nil {
 		return nil
@@ -126,7 +127,8 @@ func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end i
 	if err := w.Redis.Login(ctx, string(user.Reveal()), string(secret.Reveal())); err != nil {
 		login.Outcome, login.Reason = history.No, "REFUSED"
 		if ctx.Err() != nil || time.Since(begun) > leaseTTL/2 {
-			login.Reason = "LATE" // the lease may have expired meanwhile
+			// a failed login is not a violation, because the lease may have expired by now
+			login.Reason = "LATE"
 		}
 	}
 	w.Record.End(login)
@@ -145,10 +147,10 @@ func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end i
 	}
 }
 
-// CheckLeases checks the leases after the faults have ended. Every issued user must have been able
-// to log in. Every user must be gone from Redis once its lease has expired, including users from
-// calls with an unknown outcome and users that a leader created just before it died. issued is the
-// number of leases.
+// CheckLeases checks the leases after the faults have ended, and returns the number of leases
+// issued. Every Redis user that the cluster issued must have been able to log in, and must be
+// deleted once its lease has expired. The cluster must also delete users from calls with an unknown
+// outcome, and users that a leader created just before it died.
 func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (issued int, violations []string) {
 	if w.Redis == nil {
 		return 0, nil
@@ -167,8 +169,8 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		return issued, []string{err.Error()}
 	}
 	defer c.Close()
-	// If the leader died while creating a user, the cluster abandons that lease after a minute
-	// (fsm.LeaseDeadline).
+	// The timeout must exceed one minute. If the leader died while creating a Redis user, the
+	// cluster takes that long to give up on the lease.
 	ctx, cancel := context.WithTimeout(ctx, 100*time.Second)
 	defer cancel()
 	err = testbed.Await(ctx, "all leases are over", func(ctx context.Context) error {
@@ -187,8 +189,9 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		users = slices.DeleteFunc(users, func(u string) bool {
 			return slices.Contains([]string{"default", "admin", rotatedUser}, u)
 		})
-		// If the creation of a Redis user was never confirmed, the cluster keeps the lease for some
-		// minutes and deletes the user twice.
+		// Ignore leases that are being revoked without errors. If the creation of a Redis user was
+		// never confirmed, the cluster keeps the lease for some minutes, so that it can delete the
+		// user a second time.
 		left := slices.DeleteFunc(list.GetLeases(), func(l *hizov1.Lease) bool {
 			return l.GetState() == "revoking" && l.GetLastError() == ""
 		})

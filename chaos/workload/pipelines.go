@@ -13,8 +13,8 @@ import (
 
 const (
 	pipeline = "train"
-	runner   = "runner" // workload that runs the pipeline
-	variable = "VALUE"  // variable with the value of secret k0
+	runner   = "runner" // name of the workload identity that runs the pipeline
+	variable = "VALUE"  // name of the pipeline variable that receives the value of the secret "k0"
 )
 
 func (w *Workload) setupPipeline(ctx context.Context, c *client.Client) error {

@@ -17,11 +17,11 @@ import (
 
 const (
 	rotated     = "rotated"  // path of the rotated secret
-	rotator     = "rotator"  // path of the credential that changes it
-	rotatedUser = "training" // user in Redis
+	rotator     = "rotator"  // path of the admin credential that the rotation uses
+	rotatedUser = "training" // Redis user whose password is rotated
 )
 
-// setupRotation creates a user in Redis and a rotation of its password.
+// setupRotation creates a Redis user, and configures the cluster to rotate that user's password.
 func (w *Workload) setupRotation(ctx context.Context, c *client.Client) error {
 	if w.Redis == nil {
 		return nil
@@ -60,8 +60,9 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
-		// A dry run must change nothing and leave no password behind, under any fault. The checkers
-		// would detect either.
+		// Also exercise dry runs. Even under faults, a dry run must not change the secret or leave
+		// an extra password in Redis. The result is ignored, because the checks after the run
+		// detect both problems.
 		try, done := context.WithTimeout(ctx, callTimeout)
 		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()
@@ -80,8 +81,8 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 }
 
-// logins repeatedly reveals the rotated secret and logs in to Redis with it, like a job. The
-// current value must work at every moment of a rotation, whichever node leads.
+// logins repeatedly reads the rotated secret and logs in to Redis with it, as an application would.
+// The current value must work throughout a rotation, even if the leader changes.
 func (w *Workload) logins(ctx context.Context) {
 	if w.Redis == nil {
 		return
@@ -107,8 +108,8 @@ func (w *Workload) logins(ctx context.Context) {
 			w.canary(password)
 			if err := w.Redis.Login(ctx, rotatedUser, password); err != nil &&
 				strings.HasPrefix(err.Error(), "WRONGPASS") {
-				// The login may have failed because the value was rotated after the reveal. Rule
-				// that out by checking that the version is still current.
+				// The login may have failed only because the password was rotated after it was
+				// read. Count the failure only if the version that was read is still current.
 				if again, _ := current(e); again.Outcome == history.OK && again.Version == e.Version {
 					e.Reason = "REFUSED"
 				}
@@ -139,9 +140,9 @@ func (w *Workload) awaitIdle(ctx context.Context, c *client.Client, limit time.D
 	return false
 }
 
-// CheckRotations checks the rotations after the faults have ended. Every rotation must have ended
-// exactly once. The current value must always have worked, and must now be the only password in
-// Redis.
+// CheckRotations checks the rotations after the faults have ended. Every rotation must have
+// finished exactly once. The secret's current value must have been a valid Redis password at all
+// times, and must now be the user's only password.
 func (w *Workload) CheckRotations(ctx context.Context, events []history.Event) (violations []string) {
 	if w.Redis == nil {
 		return nil
@@ -177,7 +178,7 @@ func (w *Workload) CheckRotations(ctx context.Context, events []history.Event) (
 	for n := range seen {
 		oldest = min(oldest, n)
 	}
-	for _, e := range events { // the cluster remembers only the newest rotations
+	for _, e := range events { // the cluster lists only recent attempts, so older ones cannot be checked
 		if e.Kind == history.Rotate && e.Outcome == history.OK && e.Version >= oldest && seen[e.Version] == 0 {
 			bad("attempt %d was acknowledged and never ended", e.Version)
 		}

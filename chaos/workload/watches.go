@@ -14,12 +14,12 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// marker is the secret path that a run writes last. A watch that has reported this put has reported
-// all earlier ones.
+// marker is the path of the last secret that a run writes. Events arrive in order, so a watch that
+// reports the marker has received all earlier events.
 const marker = "marker"
 
-// watchers returns the configurations of all watches. They are open from the start of the run until
-// they have reported the marker.
+// watchers returns the configuration of each watch, by name. A watch stays open from the start of
+// the run until it has reported the write of the final secret (see marker).
 func (w *Workload) watchers() map[string]client.WatchConfig {
 	one := client.WatchConfig{Secrets: []string{Vault + "/" + marker}}
 	for i := range min(2, w.Keys) {
@@ -32,9 +32,9 @@ func (w *Workload) watchers() map[string]client.WatchConfig {
 	}
 }
 
-// StartWatches opens all watches and returns when they have begun. The returned function puts the
-// marker and waits until all watches have reported it. It returns a violation for each watch that
-// did not.
+// StartWatches opens all watches, and returns once they are established. The returned function
+// writes one final secret (see marker), and waits until every watch has reported that write. It
+// returns a violation for each watch that fails to report it.
 func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Context) []string, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -69,8 +69,8 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 			return []string{err.Error()}
 		}
 		defer c.Close()
-		// Also reveal the marker. The audit log is exported up to the last reveal, so the export
-		// then includes the marker's put.
+		// Write the marker secret, and then reveal it. The audit log is later exported only up to
+		// the last reveal, so the reveal ensures that the export includes the write.
 		put := w.Record.Begin(history.Event{
 			Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker,
 		})

@@ -23,18 +23,18 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Vault is the name of the vault that holds the workload's secrets. The name is long enough for the
-// leak scanner to search for. It may appear on disk, because audit records contain names, but not
-// in the network traffic.
+// Vault is the name of the vault that holds the workload's secrets. The name is long, so that a
+// search for leaks does not match it by chance. It must never appear in captured network traffic.
+// It may appear on disk, because audit records contain vault names.
 const Vault = "vault-of-the-chaos-run"
 
-// The principals of a run.
+// The identities that the clients log in as.
 const (
 	asAdmin = "user/admin"
 	asJob   = "workload/job"
 )
 
-// callTimeout is the time limit of a call.
+// callTimeout is the timeout of one API call.
 const callTimeout = 4 * time.Second
 
 // passwordTimeout is the timeout of a password login. The leader hashes the password with Argon2id,
@@ -47,7 +47,7 @@ type Workload struct {
 	Record *history.Recorder
 	// Connect returns a client with this token, or an unauthenticated client if token is empty.
 	Connect func(token string) (*client.Client, error)
-	Admin   string // token of a SecurityEngineer
+	Admin   string // token of a user with the SecurityEngineer role
 	Keys    int
 	Redis   *testbed.Redis // nil disables rotations and leases
 
@@ -58,7 +58,8 @@ type Workload struct {
 	notes    map[string]bool
 }
 
-// Setup creates secrets, users and rules for the clients. It runs before the faults.
+// Setup creates the secrets, users and access rules that the clients need. Call it before injecting
+// faults.
 func (w *Workload) Setup(ctx context.Context) error {
 	w.notes, w.mark = map[string]bool{}, crand.Text()
 	c, err := w.Connect(w.Admin)
@@ -95,19 +96,20 @@ func (w *Workload) Setup(ctx context.Context) error {
 	return err
 }
 
-// password is the password of the user whose tokens are revoked. It can be hard-coded, because the
-// cluster is deleted after the run.
+// password is the password of the test user that Workload.revocations logs in. Hard-coding it is
+// safe, because the cluster is deleted after the run.
 const password = "correct horse battery staple, thirty-two"
 
-// Canaries returns strings that must not appear on disks or in the network traffic. The first is
-// part of every written value. The others are the newest passwords that the cluster has generated.
+// Canaries returns strings that must not appear on disks or in the network traffic. The first
+// string is the prefix of every secret value that the clients write. The other strings are the
+// newest passwords that the cluster has generated.
 func (w *Workload) Canaries() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append([]string{w.mark}, w.canaries...)
 }
 
-// Checkpoints returns the signed audit checkpoints that were seen.
+// Checkpoints returns the signed audit checkpoints that the workload fetched during the run.
 func (w *Workload) Checkpoints() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -154,7 +156,7 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	wg.Wait()
 }
 
-// outcome sets the outcome of a call that returned err.
+// outcome returns the event e with its Outcome and Reason set according to the call's error.
 func outcome(e history.Event, err error) history.Event {
 	var unknown *client.UnknownOutcomeError
 	var known *client.Error
@@ -244,7 +246,7 @@ func (w *Workload) reveal(ctx context.Context, c *client.Client, e history.Event
 	return e
 }
 
-// Reread reveals every version that the cluster must have kept.
+// Reread reads back every secret version that the cluster is required to have kept.
 func (w *Workload) Reread(ctx context.Context) error {
 	c, err := w.Connect(w.Admin)
 	if err != nil {
@@ -275,8 +277,8 @@ func (w *Workload) Reread(ctx context.Context) error {
 	return nil
 }
 
-// injects repeatedly logs in with a one-time secret ID and calls Inject, which encrypts the values
-// to the client's keys.
+// injects repeatedly logs in with a one-time secret ID and fetches a secret with the Inject API
+// call. That call returns values encrypted to the client's keys.
 func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
 	admin, err := w.Connect(w.Admin)
 	if err != nil {
@@ -329,8 +331,8 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 	return w.Connect(login.GetToken())
 }
 
-// inject makes one Inject call and decrypts the result. The callback value returns the secret
-// value, its version and its audit sequence number.
+// inject makes one Inject call and decrypts the result. The `value` callback extracts the secret
+// value, its version and its audit sequence number from the response.
 func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event, request *hizov1.InjectRequest,
 	value func(*hybrid.Key, *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error)) history.Event {
 	key, err := hybrid.NewKey()
@@ -432,7 +434,8 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 	users.Wait()
 }
 
-// witness polls for audit checkpoints and keeps them.
+// witness polls the cluster for its latest signed audit checkpoint, and saves each one for
+// Workload.Checkpoints.
 func (w *Workload) witness(ctx context.Context) {
 	c, err := w.Connect(w.Admin)
 	if err != nil {

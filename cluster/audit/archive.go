@@ -9,12 +9,15 @@ import (
 	"strings"
 )
 
-// An archive has one directory per log. Each object in it is an export that has a Start and ends at
-// a checkpoint. Objects may overlap, because a new leader or an operator may resend records.
+// objectSuffix is the file name suffix of archive objects. An archive has one directory per audit
+// log. Each object in that directory is an export of a range of records, which has a Start in its
+// header and ends at a checkpoint. The ranges may overlap, because a new leader or an operator may
+// resend records.
 
 const objectSuffix = ".jsonl"
 
-// ObjectName returns a new name for the records [from, to) of the log with this origin:
+// ObjectName returns a new archive object name for the records in the range [from, to). The origin
+// argument is the name of the audit log. The result has the form
 // CLUSTER[-RESTORE]/FIRST-LAST-RANDOM.jsonl. The random part makes the name unique, and keeps an
 // attacker from creating the object in advance.
 func ObjectName(origin string, from, to uint64) string {
@@ -22,11 +25,13 @@ func ObjectName(origin string, from, to uint64) string {
 	return fmt.Sprintf("%s/%016d-%016d-%s%s", log, from, to-1, rand.Text()[:12], objectSuffix)
 }
 
-// VerifyArchive verifies all objects in the directory of one log, and checks that no record is
-// missing between the state from and the last object. If from is Trust.InitialState, the archive
-// may begin at any record; Report.First says which. Report.Records counts each record after that
-// state once. The error wraps a *VerifyError if an object fails verification or records are
-// missing.
+// VerifyArchive verifies all objects in the archive directory of one audit log, starting from the
+// given state. It checks that no record is missing between that state and the last object. The
+// error wraps a *VerifyError if an object fails verification or records are missing.
+//
+// If the state is Trust.InitialState, the archive may begin at any record, and Report.First is that
+// record's sequence number. Report.Records is the number of distinct records after the state, even
+// if objects overlap.
 func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	entries, err := fs.ReadDir(dir, ".")
 	if err != nil {
@@ -60,8 +65,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	return all, nil
 }
 
-// verifyObject verifies an archive object, continuing from the given state. An object that ends
-// before that state is verified independently, starting from the trust anchor.
+// verifyObject verifies an archive object, continuing from the given state. If the object ends
+// before the position of that state, it is verified from Trust.InitialState instead.
 func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	var first, last uint64
 	if _, err := fmt.Sscanf(name, "%d-%d-", &first, &last); err != nil {

@@ -21,12 +21,12 @@ type BackupReport struct {
 	Digest [32]byte
 	Seq    uint64 // sequence number of the backup's audit record
 	Time   int64  // cluster time of the backup's audit record, Unix milliseconds
-	State  State  // log state at the checkpoint that covers the record
+	State  State  // state of the audit log at the checkpoint that covers the backup's audit record
 }
 
-// VerifyBackup reads a whole backup and verifies it offline, without any key. A valid backup has a
-// record in the audit log of the trusted cluster, and a majority of the cluster's members signed
-// that log. It cannot detect that a newer backup exists.
+// VerifyBackup reads a whole backup and verifies it offline, without any key. A backup is valid if
+// it has a record in the audit log of the trusted cluster, and a majority of the cluster's members
+// signed that log. VerifyBackup cannot detect whether a newer backup exists.
 func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	file, err := backup.NewReader(r)
 	if err != nil {
@@ -73,8 +73,8 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	if record.Action != actionBackup || record.Outcome != outcomeOK || !strings.Contains(record.Detail, wantDetail) {
 		return fmt.Errorf("record %d of the audit log is not about this file", record.Seq)
 	}
-	// The log in the backup must be a prefix of the signed log, so that a restore can compare it
-	// with any older checkpoint.
+	// Check that the audit log inside the backup is a prefix of the log that the members signed. A
+	// restore relies on this check when it compares the backup's log with an older checkpoint.
 	if len(b.Header.Root) != tlog.HashSize || b.Header.Records == 0 || b.Header.Records > record.Seq {
 		return errors.New("its header names no audit log that ended before the backup")
 	}
@@ -89,10 +89,13 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	return nil
 }
 
-// followChain verifies a chain of checkpoints from the trusted record to the last checkpoint. As in
-// Verify, the membership records before a checkpoint determine who signs the next one. A chain
-// holds only membership records, so an attacker could omit one. Doing so requires the signatures of
-// a majority of earlier members, which would be enough to forge the whole log anyway.
+// followChain verifies a chain of checkpoints, starting from a record that the trust file confirms.
+// Each checkpoint comes with the records that added or removed members before it. As in Verify,
+// those records determine who must sign the next checkpoint.
+//
+// A chain contains only the membership records, not the whole log, so followChain cannot detect an
+// omitted membership record. To exploit that, an attacker needs the signatures of a majority of the
+// earlier members. Those signatures would be enough to forge the whole log anyway.
 func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	state := trust.InitialState()
 	live := Signers{}
@@ -152,8 +155,8 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	return state, root, nil
 }
 
-// NoteOfLink returns the signed checkpoint in link. origin identifies the log that the link belongs
-// to.
+// NoteOfLink returns the signed checkpoint that a chain link contains. The origin argument is the
+// name of the link's audit log.
 func NoteOfLink(origin string, link backup.Link) (Note, error) {
 	n := Note{Checkpoint: Checkpoint{Origin: origin, Size: link.Size, Time: link.Time}}
 	copy(n.Root[:], link.Root)
@@ -191,7 +194,9 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	case actionRemove:
 		delete(live, node)
 		if slices.Contains(s.Restores, hash) {
-			s.Signers, s.removal = maps.Clone(live), nil // the trust file lists this record's hash
+			// The trust file lists this removal, so the set of signers changes without waiting for
+			// the next checkpoint.
+			s.Signers, s.removal = maps.Clone(live), nil
 		} else {
 			s.removal = &hash
 		}
@@ -214,13 +219,16 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	}
 	live[node] = key
 	if r.Action != actionApprove {
-		s.Signers = maps.Clone(live) // the trust file lists this record's hash
+		// The trust file confirms genesis and restore records, so the set of signers changes
+		// without waiting for the next checkpoint.
+		s.Signers = maps.Clone(live)
 	}
 	return nil
 }
 
-// checkQuorum checks that a majority of the members in this state signed the checkpoint. If
-// removals have left no such majority, only the trust file can confirm the new members.
+// checkQuorum checks that a majority of s.Signers signed the checkpoint n. That is impossible if
+// too many of those members have since been removed. In that case, verification can continue only
+// if the trust file lists the hash of the removal record.
 func (s *State) checkQuorum(n Note, live Signers) error {
 	err := n.CheckSignatures(s.Signers, live)
 	if err == nil || s.removal == nil || n.CheckSignatures(live, nil) != nil {
@@ -240,8 +248,8 @@ func (s *State) checkQuorum(n Note, live Signers) error {
 		"the line of the trust file, after a space", err, hex.EncodeToString(s.removal[:]))
 }
 
-// applyRecovery handles the record of a quorum recovery, which removed a majority of the members.
-// Only the trust file can confirm it.
+// applyRecovery handles the record of a recovery from quorum loss, which removed a majority of the
+// members. The lost members cannot sign that change, so the trust file must list the record's hash.
 func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if !slices.Contains(s.Restores, hash) {
 		return fmt.Errorf("it says that most nodes were lost permanently and that the cluster continued without them (%s), which the other nodes can't "+
@@ -249,7 +257,7 @@ func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 			r.Detail, hex.EncodeToString(hash[:]))
 	}
 	first, _, _ := strings.Cut(r.Detail, " ")
-	names, ok := strings.CutPrefix(first, "gave_up=")
+	names, ok := strings.CutPrefix(first, "abandoned=")
 	if !ok || names == "" {
 		return ErrLeaf
 	}
@@ -259,12 +267,14 @@ func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if len(live) == 0 {
 		return ErrLeaf
 	}
-	s.Signers = maps.Clone(live) // the trust file lists this record's hash
+	// the trust file lists this recovery, so the set of signers changes immediately
+	s.Signers = maps.Clone(live)
 	return nil
 }
 
-// parseSigner reads "cluster=HEX node=ID key=BASE64". The record of a restore also has the origin
-// of the new log.
+// parseSigner parses the Detail field of a membership record, which has the form "cluster=HEX
+// node=ID key=BASE64". For a restore record it also returns the ID of the restore, which becomes
+// part of the audit log's new name (see State.Origin).
 func parseSigner(action, detail string) (cluster, node string, key []byte, restore string, err error) {
 	if action != actionRestore {
 		cluster, node, key, err = parseMember(detail)
@@ -284,7 +294,8 @@ func parseSigner(action, detail string) (cluster, node string, key []byte, resto
 	return cluster, node, key, restore, nil
 }
 
-// Origin returns the origin line of the next checkpoints.
+// Origin returns the name of the audit log, which is the first line of each checkpoint that follows
+// this state.
 func (s State) Origin() string {
 	if s.Restore != "" {
 		return Origin(s.Cluster) + "/" + s.Restore

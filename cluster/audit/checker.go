@@ -17,5 +17,5 @@ func Checker() string { return checker }
 func CheckerScript() string {
 	_, script, _ := strings.Cut(checker, `<script type="module">`)
 	script, _, _ = strings.Cut(script, "</script>")
-	return "{" + script + "}\n" // the block scopes its names, as a module would
+	return "{" + script + "}\n" // wrap in a block, so that the script's names do not become global
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Checkpoint is a statement of the tree's size and root hash. Its text is a C2SP tlog-checkpoint
-// with one extension line:
+// Checkpoint holds the size and root hash of the audit log's Merkle tree. Its text form is a C2SP
+// tlog-checkpoint with one extension line:
 //
 //	hizo/<cluster id>
 //	<size>
@@ -34,7 +34,7 @@ func (c Checkpoint) Text() []byte {
 		c.Time)
 }
 
-// Origin is the origin line of a cluster's checkpoints.
+// Origin returns the name of a cluster's audit log, which is the first line of its checkpoints.
 func Origin(cluster string) string { return "hizo/" + cluster }
 
 // Signature is one node's signature over the text of a checkpoint. The node's key determines the
@@ -110,7 +110,7 @@ func ParseNote(text string) (Note, error) {
 	return n, nil
 }
 
-// Signers are the nodes whose signatures count, with their public keys in PKIX form.
+// Signers maps the ID of each node that may sign checkpoints to its public key in PKIX form.
 type Signers map[string][]byte
 
 // KeyHint returns the key hash that identifies a public key in a signature.
@@ -138,8 +138,8 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 }
 
 // CheckSignatures checks that a majority of the nodes in signers signed the note, and that every
-// signature on it is valid. The set newer holds the members after a membership change. Signatures
-// of nodes that are only in that set must be valid, but do not count toward the majority.
+// signature on it is valid. The `newer` argument holds the members after a membership change. A
+// node that appears only in that argument may also sign, but does not count toward the majority.
 func (n Note) CheckSignatures(signers, newer Signers) error {
 	text := n.Text()
 	seen := make(map[string]bool)

@@ -18,18 +18,18 @@ import (
 // The versions of the export format.
 const (
 	Format          = 1
-	FormatWithStart = 2 // exports whose header has a Start
+	FormatWithStart = 2 // version of exports whose header has the Start field
 )
 
-// The lines of an export, each a JSON object: the header, then leaves and checkpoints in log order,
-// then the end line. docs/audit-format.md describes them.
+// These types are the lines of an export, each a JSON object. An export has a header, then records
+// (leaves) and checkpoints in log order, and then an end line. See docs/audit-format.md.
 type (
 	// Header begins an export.
 	Header struct {
 		Type    string `json:"type"` // "hizo-audit"
 		Format  int    `json:"format"`
-		Cluster string `json:"cluster"` // id, hex
-		Genesis string `json:"genesis"` // leaf hash of leaf 0, hex
+		Cluster string `json:"cluster"` // cluster ID, in hex
+		Genesis string `json:"genesis"` // leaf hash of the first audit record, in hex
 		From    uint64 `json:"from"`
 		Start   *Start `json:"start,omitempty"`
 	}
@@ -41,7 +41,7 @@ type (
 		Type        string `json:"type"` // "end"
 		Leaves      uint64 `json:"leaves"`
 		Checkpoints uint64 `json:"checkpoints"`
-		SHA256      string `json:"sha256"` // of every byte before this line, hex
+		SHA256      string `json:"sha256"` // hash of all bytes before this line, in hex
 	}
 )
 
@@ -73,7 +73,7 @@ func headerOf(cluster string, genesis tlog.Hash, from uint64) Header {
 	}
 }
 
-// Leaf adds the next leaf.
+// Leaf writes the next audit record, given in its binary encoding (see Record.Leaf).
 func (e *Writer) Leaf(leaf []byte) error {
 	r, err := ParseLeaf(leaf)
 	if err != nil {
@@ -124,11 +124,12 @@ func encodeLine(v any) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// leafLineStart begins the line of each leaf.
+// leafLineStart is the prefix of every export line that holds an audit record.
 const leafLineStart = `{"type":"leaf","seq":`
 
 // appendLeafLine appends the line for a leaf with record r and hash h. It writes the same bytes as
-// encodeLine, but avoids reflection, because an archive writes and verifies every record.
+// encodeLine, but without reflection. Speed matters here, because archiving writes and verifies
+// every audit record.
 func appendLeafLine(b, leaf []byte, r *Record, h tlog.Hash) []byte {
 	b = strconv.AppendUint(append(b, leafLineStart...), r.Seq, 10)
 	b = base64.StdEncoding.AppendEncode(append(b, `,"leaf":"`...), leaf)
@@ -163,8 +164,8 @@ func appendString(b []byte, s string) []byte {
 	return append(append(append(b, '"'), s...), '"')
 }
 
-// LeafOfLine returns the leaf in a line of an export, and false if the line has none. It verifies
-// nothing.
+// LeafOfLine extracts the encoded audit record (leaf) from one line of an export. It returns false
+// for any other kind of line. It does not verify the record.
 func LeafOfLine(line []byte) ([]byte, bool) {
 	_, text, found := bytes.Cut(line, []byte(`,"leaf":"`))
 	if !found || !bytes.HasPrefix(line, []byte(leafLineStart)) {
@@ -180,15 +181,16 @@ func LeafOfLine(line []byte) ([]byte, bool) {
 type Trust struct {
 	Cluster string
 	Genesis tlog.Hash
-	// Restores are the hashes of trusted records that change the signers in a way that the earlier
-	// members cannot confirm: a restore from a backup, a recovery from quorum loss, or a removal
-	// that left no majority of the signers.
+	// Restores are the hashes of records that change the signers without the signatures of a
+	// majority of the previous members. The verifier cannot check such records, so it accepts only
+	// those listed here. They result from a restore from a backup, a recovery from quorum loss, or
+	// the removal of so many signers that no majority remains.
 	Restores []tlog.Hash
 }
 
 const trustWord = "hizo-trust-v1"
 
-// String returns the line of a trust file.
+// String formats t as the single line of a trust file.
 func (t Trust) String() string {
 	text := trustWord + " " + t.Cluster + " " + hex.EncodeToString(t.Genesis[:])
 	for _, r := range t.Restores {

@@ -1,8 +1,9 @@
 // Package audit verifies the audit log offline. It defines the canonical form of records (leaves),
 // signed checkpoints and the export format.
 //
-// It imports neither the state machine nor the network, so that the command line program stays
-// small. A test compares its leaves with those of the state machine.
+// To keep the CLI small, the package imports neither the state machine (package fsm) nor any
+// networking code. It therefore duplicates the record encoding of package fsm. A test checks that
+// the two encodings match.
 package audit
 
 import (
@@ -17,7 +18,7 @@ import (
 
 // Record is an audit record, which is one leaf of the audit tree.
 type Record struct {
-	Seq        uint64 // leaf number, from 0
+	Seq        uint64 // position in the audit log, starting at 0
 	Index      uint64 // Raft log index
 	Time       int64  // cluster time, Unix milliseconds
 	Principal  string
@@ -30,10 +31,10 @@ type Record struct {
 	Detail     string
 	Count      uint32 // number of identical attempts that this record summarizes; 0 means 1
 	Generation uint32 // generation of the key that encrypts Sealed
-	Sealed     []byte // encrypted private fields of the record, such as the client address
+	Sealed     []byte // encrypted part of the record, with fields such as the client address
 }
 
-// ErrLeaf means that bytes are not a valid leaf.
+// ErrLeaf means that the input is not a validly encoded audit record.
 var ErrLeaf = errors.New("not an audit leaf of a known format")
 
 // leafFormat is the first byte of every leaf. The state machine writes the same layout

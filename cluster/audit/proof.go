@@ -8,8 +8,8 @@ import (
 )
 
 // CheckProof checks that a record is included in the tree of a checkpoint (RFC 6962, section
-// 2.1.1). path is the inclusion proof. It does not check the checkpoint's signatures;
-// State.CheckCheckpoint does.
+// 2.1.1). The path argument is the inclusion proof. CheckProof does not verify the checkpoint's
+// signatures. Use State.CheckCheckpoint for that.
 func CheckProof(leaf []byte, path [][]byte, checkpoint string) (Record, Note, error) {
 	r, err := ParseLeaf(leaf)
 	if err != nil {
@@ -22,8 +22,8 @@ func CheckProof(leaf []byte, path [][]byte, checkpoint string) (Record, Note, er
 	return r, n, checkLeaf(leaf, r.Seq, path, n.Size, n.Root)
 }
 
-// CheckCheckpoint checks that a checkpoint belongs to this state's log, and that a majority of this
-// state's members signed it.
+// CheckCheckpoint checks that a checkpoint belongs to the same audit log as s, and that a majority
+// of s.Signers signed it.
 func (s State) CheckCheckpoint(n Note) error {
 	if n.Origin != s.Origin() {
 		return fmt.Errorf("the checkpoint belongs to another log: %s", n.Origin)

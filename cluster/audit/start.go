@@ -18,13 +18,13 @@ type Start struct {
 	// Edge holds the root hashes of the complete Merkle subtrees over the preceding records,
 	// largest first.
 	Edge []tlog.Hash `json:"edge,omitempty"`
-	// Chain links a trusted record to the first checkpoint that covers all preceding records, as in
-	// the proof of a backup.
+	// Chain is a list of signed checkpoints. It leads from a record that the trust file confirms to
+	// the first checkpoint that covers all records before the export.
 	Chain []backup.Link `json:"chain"`
 }
 
-// NewWriterWithStart begins an export whose first record has sequence number from. The export can
-// be verified without the earlier records.
+// NewWriterWithStart begins an export at the given sequence number. The export can be verified
+// without the earlier records.
 func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Writer, error) {
 	h := headerOf(trust.Cluster, trust.Genesis, from)
 	h.Format, h.Start = FormatWithStart, &start
@@ -32,9 +32,10 @@ func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Wr
 	return e, e.line(h)
 }
 
-// applyStart positions the verifier at sequence number from. The verifier takes the cluster members
-// from s.Chain only if it has no prior state, because a chain could omit a membership record (see
-// followChain). s.Edge is not trusted until the tree reaches a signed root.
+// applyStart moves the verifier to the sequence number at which the export begins. If the verifier
+// is resuming from an earlier state, it keeps the cluster members of that state. It does not take
+// them from s.Chain, because a chain could omit a membership record (see followChain). The hashes
+// in s.Edge are trusted only after the tree built on them matches a signed root hash.
 func (v *verifier) applyStart(from uint64, s *Start) error {
 	state, root, err := followChain(s.Chain, v.state.trust())
 	if err != nil {
@@ -56,8 +57,8 @@ func (v *verifier) applyStart(from uint64, s *Start) error {
 	return v.checkKnownRoot()
 }
 
-// checkKnownRoot compares the tree's root with the known signed root, once the tree has reached
-// that size.
+// checkKnownRoot checks that the tree's root hash equals the signed root hash v.root. It does
+// nothing unless the tree has exactly v.known records, the size for which that hash was signed.
 func (v *verifier) checkKnownRoot() error {
 	if v.tree.size != v.known {
 		return nil

@@ -33,20 +33,24 @@ func (f *VerifyError) Error() string {
 	return fmt.Sprintf("the audit export failed verification: line %d (%s): %s", f.Line, where, f.Reason)
 }
 
-// State is the result of a verification, from which the next one can continue. It is stored as
+// State is the result of a verification. A later verification can continue from it. It is stored as
 // JSON.
 type State struct {
 	Cluster string      `json:"cluster"`
 	Genesis tlog.Hash   `json:"genesis"`
 	Size    uint64      `json:"size"`
-	Edge    []tlog.Hash `json:"edge"` // roots of the complete subtrees, largest first
+	Edge    []tlog.Hash `json:"edge"` // root hashes of the complete Merkle subtrees, largest first
 	Signers Signers     `json:"signers"`
-	Time    int64       `json:"time"` // of the newest checkpoint
+	Time    int64       `json:"time"` // time of the newest checkpoint, Unix milliseconds
 
 	Restores []tlog.Hash `json:"restores,omitempty"` // see Trust.Restores
-	Restore  string      `json:"restore,omitempty"`  // the last restore, which is part of the new log's origin
+	// Restore is the ID of the last restore from a backup. It is part of the log's name (see
+	// Origin).
+	Restore string `json:"restore,omitempty"`
 
-	removal *tlog.Hash // hash of the last member removal since the newest checkpoint, unless the trust file lists it
+	// hash of the last member removal record after the newest checkpoint; nil if there is none or
+	// the trust file lists it
+	removal *tlog.Hash
 }
 
 // InitialState returns the state before the first record.
@@ -68,19 +72,20 @@ type Report struct {
 const maxLine = 4 << 20
 
 // Verify checks an export of the audit log, starting from a state that the caller trusts. It checks
-// that a majority of the members signed the tree of all records, and that earlier records made them
-// members. Any modified byte is detected. The error is a *VerifyError if the export is invalid, and
-// otherwise the reader's error.
+// that a majority of the members signed the Merkle tree of the records, and that an earlier record
+// added each signer as a member. Any modified byte is detected. Verify returns a *VerifyError if
+// the export is invalid. Any other error comes from the reader.
 //
-// If the state from is Trust.InitialState, an export with a Start may begin at any record;
-// Report.First says which. For any other state, the export must begin at or before that state.
+// If the given state is Trust.InitialState, an export whose header has a Start may begin at any
+// record, and Report.First is that record's sequence number. With any other state, the export must
+// begin at or before the first record that the state does not cover.
 func Verify(r io.Reader, from State) (Report, error) {
 	return VerifyWithProgress(r, from, func(State) error { return nil })
 }
 
-// VerifyWithProgress is like Verify, but passes the state after each verified checkpoint to the
-// callback reached. A later verification can resume from that state, even if the rest of this
-// export is invalid. If the callback returns an error, verification stops.
+// VerifyWithProgress is like Verify, but calls the `reached` function with the state after each
+// verified checkpoint. A later verification can resume from that state, even if the rest of this
+// export is invalid. If the function returns an error, verification stops.
 func VerifyWithProgress(r io.Reader, from State, reached func(State) error) (Report, error) {
 	v := &verifier{
 		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard, sum: sha256.New()},
@@ -93,7 +98,7 @@ func VerifyWithProgress(r io.Reader, from State, reached func(State) error) (Rep
 	return v.run()
 }
 
-// verifier is the state of one Verify.
+// verifier holds the state of one call to Verify.
 type verifier struct {
 	in   *bufio.Reader
 	out  Writer // re-encodes the export to compute its checksum
@@ -104,11 +109,12 @@ type verifier struct {
 	live  Signers // cluster members as of the newest record
 	tree  tree
 
-	// known and root are the size and root hash of a tree that was signed before this verification
-	// began. Records with smaller sequence numbers are authentic if they hash to that root.
+	// The fields known and root are the size and root hash of a Merkle tree whose signatures were
+	// already verified. The first `known` records of the log are authentic if they hash to that
+	// root.
 	known uint64
 	root  tlog.Hash
-	note  string // signed checkpoint for known and root, if the header contained it
+	note  string // signed checkpoint of the already verified tree, if the export's header contained it
 
 	first     uint64
 	firstTime int64
@@ -258,8 +264,8 @@ func (v *verifier) verifyLeaf(line, leaf []byte) error {
 	return v.out.write(line)
 }
 
-// Actions and outcome of the records that change the signers. The state machine writes the details
-// of these records.
+// Field values of the audit records that change the set of signers. They must match what the state
+// machine (package fsm) writes.
 const (
 	actionGenesis   = "genesis"
 	actionApprove   = "approve"
@@ -268,10 +274,10 @@ const (
 	actionRestore   = "restore"
 	actionRecover   = "recover"
 	outcomeOK       = 1
-	detailDuplicate = "duplicate" // a repeated request, which changed nothing
+	detailDuplicate = "duplicate" // marks the record of a repeated request, which changed nothing
 )
 
-// updateSigners updates the members after a record.
+// updateSigners updates the set of signers if r is a membership record.
 func (v *verifier) updateSigners(r Record, hash tlog.Hash) error {
 	if err := v.state.applyMembership(r, hash, v.live); err != nil {
 		return v.errorf("%v", err)
@@ -366,5 +372,5 @@ func (v *verifier) verifyEnd(line []byte) (Report, error) {
 	}, nil
 }
 
-// TimeText formats Unix milliseconds as exports do.
+// TimeText formats a time in Unix milliseconds in the format that audit exports use.
 func TimeText(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z") }

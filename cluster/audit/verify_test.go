@@ -315,7 +315,7 @@ func TestFindsARewrittenHistory(t *testing.T) {
 			l.records(1)
 			l.checkpoint(a, b)
 		},
-		"a refused approval": func(l *testLog) {
+		"a rejected approval": func(l *testLog) {
 			l.add(audit.Record{Action: "approve", Detail: evil.detail(), Outcome: 18})
 			l.checkpoint(a, evil)
 		},
@@ -500,7 +500,8 @@ func FuzzVerify(f *testing.F) {
 	})
 }
 
-// A restore starts a new log with a new signer, at a record that only a trust file can confirm.
+// A restore starts a new log with a new signer. The verifier accepts the record of the restore only
+// if the trust file confirms it.
 func TestRestoreInTheLog(t *testing.T) {
 	a, r, thief := newNode(t, "n1"), newNode(t, "r1"), newNode(t, "n1")
 	const id = "0011223344556677"
@@ -569,7 +570,7 @@ func TestRecoveryInTheLog(t *testing.T) {
 		l.checkpoint(by)
 		return l
 	}
-	const detail = `gave_up=n1,n2 survivors= last_index=7 last_term=2 at=1 by="alice" reason="fire"`
+	const detail = `abandoned=n1,n2 survivors= last_index=7 last_term=2 at=1 by="alice" reason="fire"`
 	l := recovered(detail, c)
 	export := l.close()
 	trust := l.trust()
@@ -589,10 +590,10 @@ func TestRecoveryInTheLog(t *testing.T) {
 		t.Errorf("with trust in it: %+v, %v", report, err)
 	}
 	for what, bad := range map[string]*testLog{
-		"signed by one that was given up": recovered(detail, a),
-		"nobody is given up":              recovered("survivors=n3", c),
-		"everybody is given up":           recovered("gave_up=n1,n2,n3", c),
-		"one is left who is silent":       recovered("gave_up=n1", c),
+		"signed by one that was abandoned": recovered(detail, a),
+		"nobody is abandoned":              recovered("survivors=n3", c),
+		"everybody is abandoned":           recovered("abandoned=n1,n2,n3", c),
+		"one is left who is silent":        recovered("abandoned=n1", c),
 	} {
 		trust := bad.trust()
 		trust.Restores = append(trust.Restores, audit.LeafHash(bad.leaves[5]))

@@ -17,7 +17,8 @@ import (
 // Suffix is the file name extension of backups.
 const Suffix = ".hizobackup"
 
-// Destination stores backups: a directory or a bucket. Backup names contain no path separators.
+// Destination is a place that stores backups, such as a directory or an S3 bucket. Backup names
+// contain no path separators.
 type Destination interface {
 	// Create starts a new file. The file becomes visible under its name, complete and durable, when
 	// Commit returns nil.
@@ -47,8 +48,8 @@ type Dir struct{ path string }
 
 var _ Destination = Dir{}
 
-// OpenDir checks that the directory exists. It does not create the directory: if it is missing, its
-// disk may not be mounted.
+// OpenDir returns the Dir for an existing directory. It does not create a missing directory,
+// because that could hide a backup disk that is not mounted.
 func OpenDir(path string) (Dir, error) {
 	if !filepath.IsAbs(path) {
 		return Dir{}, fmt.Errorf("backup directory %q: write an absolute path", path)
@@ -69,12 +70,13 @@ func (d Dir) String() string { return "directory " + d.path }
 
 const tempSuffix = ".tmp"
 
-// staleAge is the age at which a temporary file is deleted. The node that wrote it must have
-// crashed.
+// staleAge is the age at which a temporary backup file is deleted. A file that old was left behind
+// by a node that crashed.
 const staleAge = 24 * time.Hour
 
-// Step sizes in bytes for syncing and for freeing a file. If the directory shares its disk with the
-// Raft log, a sync of the log waits for at most one step.
+// Syncing or deleting a large file all at once can block other writes to the same disk, including
+// those of the Raft log. So a backup file is synced after every syncStep bytes written, and is
+// deleted by truncating it freeStep bytes at a time.
 const (
 	syncStep = 512 << 10
 	freeStep = 4 << 20
@@ -95,7 +97,7 @@ func (d Dir) Create(ctx context.Context, name string) (File, error) {
 func (d Dir) removeStale(ctx context.Context) {
 	list, err := os.ReadDir(d.path)
 	if err != nil {
-		return // Create will fail too, and report the error
+		return // the caller, Create, will also fail on this directory and report the error
 	}
 	for _, e := range list {
 		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+tempSuffix) &&
@@ -137,8 +139,9 @@ func (d Dir) Remove(ctx context.Context, name string) error {
 	return remove(ctx, filepath.Join(d.path, name))
 }
 
-// remove unlinks a file and then frees its blocks in steps, because freeing gigabytes at once
-// stalls the file system. If a step fails or ctx is done, closing the file frees the rest.
+// remove unlinks a file and then truncates it a little at a time, because freeing gigabytes at once
+// stalls the file system. If truncation fails or ctx is done, closing the file frees the remaining
+// blocks.
 func remove(ctx context.Context, path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -157,8 +160,8 @@ func remove(ctx context.Context, path string) error {
 	return nil
 }
 
-// uncached is a file that is kept out of the page cache. A backup then does not evict the state
-// from memory, and verification reads what is on the disk.
+// uncached is a file that is kept out of the page cache. Writing a backup then does not evict the
+// node's database from memory, and verifying a backup reads what is really on the disk.
 type uncached struct {
 	file *os.File
 	read int64

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 )
 
-// A backup must leave few dirty pages, because its final fsync has to write them, and syncs of the
-// Raft log wait for that fsync.
+// Writing a backup must leave few dirty pages in the page cache. The backup's final fsync has to
+// write them all, and meanwhile blocks the syncs of the Raft log.
 func TestLittleOfABackupWaitsForTheDisk(t *testing.T) {
 	path := t.TempDir()
 	dir, err := backup.OpenDir(path)

@@ -12,17 +12,18 @@
 //	sha256 HEX LF             of everything before this line; it shows accidental damage
 //
 // The chunks hold a snapshot in the format that nodes send to each other (package fsm). They are
-// encrypted with a key generated for this file. That key is encrypted to the operators' public key,
-// so decrypting a backup takes as many key holders as unsealing the cluster. Each chunk is bound to
-// the header, to its number, and to whether it is the last.
+// encrypted with a key generated for this file. That key is encrypted to the key holders' public
+// key, so decrypting a backup takes as many key holders as unsealing the cluster. The encryption of
+// each chunk also authenticates the header, the chunk's number, and a flag that marks the last
+// chunk.
 //
-// The digest of a backup is the SHA-256 of everything before the proof. The cluster writes it to an
-// audit record, and the proof links that record to checkpoints that a majority of the members
-// signed. A reader who trusts the first audit record can therefore verify, without a cluster or a
-// key, that the cluster wrote this file. The record also contains a MAC that only the root key can
-// produce, which a restore checks too.
+// The digest of a backup is the SHA-256 of everything before the proof. The cluster writes the
+// digest to an audit record, and the proof links that record to checkpoints that a majority of the
+// members signed. Anyone who trusts the first audit record can therefore verify that the cluster
+// wrote this file, without access to the cluster or a key. The record also contains a MAC that can
+// be computed only with the root key. A restore checks that MAC as well.
 //
-// A file is either complete or useless: no part of a backup can be verified or restored alone.
+// Only a complete file can be verified or restored.
 package backup
 
 import (
@@ -46,7 +47,7 @@ import (
 
 const (
 	magic     = "hizo-backup-v2\n"
-	oldMagic  = "hizo-backup-v1\n" // of builds from before the first release
+	oldMagic  = "hizo-backup-v1\n" // first line of backups written by pre-release builds
 	chunkSize = 64 << 10
 	maxHeader = 64 << 10
 	maxProof  = 64 << 20
@@ -70,52 +71,57 @@ func damaged(format string, args ...any) error {
 
 // Header describes a backup. It is not encrypted.
 type Header struct {
-	Cluster     string `json:"cluster"` // id, hex
+	Cluster     string `json:"cluster"` // cluster ID in hex
 	Name        string `json:"name"`
-	Origin      string `json:"origin"`          // of the audit log's checkpoints
+	Origin      string `json:"origin"`          // name of the audit log, as it appears in checkpoints
 	Created     int64  `json:"created_unix_ms"` // cluster time
-	Version     string `json:"version"`         // of the release that created it
+	Version     string `json:"version"`         // release that created the backup
 	Development bool   `json:"development"`
 
-	Index   uint64 `json:"index"` // of the Raft log
+	Index   uint64 `json:"index"` // Raft log index at which the snapshot was taken
 	Term    uint64 `json:"term"`
-	Records uint64 `json:"audit_records"` // number of them in the state
-	Root    []byte `json:"audit_root"`    // root hash of the tree of these records
+	Records uint64 `json:"audit_records"` // number of audit records in the snapshot
+	Root    []byte `json:"audit_root"`    // root hash of the audit log's Merkle tree
 	Bytes   int64  `json:"state_bytes"`   // size of the encrypted state
 
-	Threshold int    `json:"operators_needed"`
-	Operators int    `json:"operators"`
-	Deal      []byte `json:"operators_deal"` // commitments to their shares, to detect a wrong share
-	Key       []byte `json:"key"`            // of this file, sealed to the operators' public key
+	Threshold  int `json:"key_holders_needed"`
+	KeyHolders int `json:"key_holders"`
+	// Deal holds public commitments to the key holders' shares, with which a restore detects a
+	// wrong share.
+	Deal []byte `json:"key_holders_deal"`
+	Key  []byte `json:"key"` // encryption key of this file, itself encrypted to the key holders' public key
 }
 
 // Proof links the file's digest to a checkpoint that the members signed.
 type Proof struct {
 	MAC    []byte   `json:"mac"`
-	Record []byte   `json:"record"` // leaf of the audit record that names the digest and the MAC
-	Path   [][]byte `json:"path"`   // its inclusion proof in the last checkpoint
-	Prefix [][]byte `json:"prefix"` // consistency of the state's audit tree with the last checkpoint
-	Chain  []Link   `json:"chain"`  // from the trusted first record to the last checkpoint
+	Record []byte   `json:"record"` // encoded audit record that contains the file's digest and the MAC
+	Path   [][]byte `json:"path"`   // Merkle proof that the last checkpoint of Chain includes Record
+	// Merkle proof that the last checkpoint of Chain extends the audit log in the backup
+	Prefix [][]byte `json:"prefix"`
+	Chain  []Link   `json:"chain"` // signed checkpoints, oldest first; the last checkpoint covers Record
 }
 
-// Link is a checkpoint with a consistency proof from the previous link.
+// Link is one signed checkpoint in a chain, with a Merkle consistency proof that it extends the
+// previous checkpoint.
 type Link struct {
 	Size       uint64      `json:"size"`
 	Root       []byte      `json:"root"`
 	Time       int64       `json:"time_unix_ms"`
 	Signatures []Signature `json:"signatures"`
-	Extends    [][]byte    `json:"extends"` // consistency proof from the link before it
-	Members    []Leaf      `json:"members"` // the records since that link that change which nodes sign
+	Extends    [][]byte    `json:"extends"` // consistency proof from the previous link
+	Members    []Leaf      `json:"members"` // records since the previous link that change the set of signers
 }
 
 // Signature is a node's signature of a checkpoint.
 type Signature struct {
 	Node      string `json:"node"`
-	Key       []byte `json:"key"` // first 4 bytes of the SHA-256 of its PKIX public key
+	Key       []byte `json:"key"` // first 4 bytes of the SHA-256 of the node's PKIX public key
 	Signature []byte `json:"signature"`
 }
 
-// Leaf is an audit record with its inclusion proof in the link's checkpoint.
+// Leaf is an audit record with the Merkle proof that the checkpoint of the enclosing Link includes
+// it.
 type Leaf struct {
 	Leaf []byte   `json:"leaf"`
 	Seq  uint64   `json:"seq"`
@@ -165,7 +171,7 @@ func chunkAAD(header [32]byte, number uint64, last bool) []byte {
 	return aad.AppendByte(b, 0)
 }
 
-// Writer writes a backup. Call Write with the state, then End, then WriteProof.
+// Writer writes a backup file. Call Write with the snapshot data, then End, then WriteProof.
 type Writer struct {
 	w      io.Writer
 	all    hash.Hash // SHA-256 of all bytes so far
@@ -177,17 +183,17 @@ type Writer struct {
 	bytes  uint64
 }
 
-// NewWriter begins a backup. It generates the file's key, and encrypts that key to the operators'
+// NewWriter begins a backup. It generates the file's key, and encrypts that key to the key holders'
 // public key.
-func NewWriter(w io.Writer, h Header, operators []byte) (*Writer, error) {
+func NewWriter(w io.Writer, h Header, keyHolders []byte) (*Writer, error) {
 	key := secret.Random(aesgcm.KeySize)
 	defer key.Wipe()
 	info, err := keyInfo(h)
 	if err != nil {
 		return nil, err
 	}
-	if h.Key, err = hybrid.Seal(operators, info, key.Reveal()); err != nil {
-		return nil, fmt.Errorf("seal the backup's key to the operators: %w", err)
+	if h.Key, err = hybrid.Seal(keyHolders, info, key.Reveal()); err != nil {
+		return nil, fmt.Errorf("seal the backup's key to the key holders: %w", err)
 	}
 	cipher, err := aesgcm.New(key.Reveal())
 	if err != nil {
@@ -216,11 +222,13 @@ func (e *Writer) put(parts ...[]byte) error {
 	return nil
 }
 
-// Write encrypts and writes the next bytes of the state.
+// Write encrypts and writes the next bytes of the snapshot.
 func (e *Writer) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		if len(e.buf) == chunkSize { // a full chunk is flushed only when more data follows, because the last chunk carries a flag
+		// flush a full chunk only once more data follows, because the last chunk must be marked as
+		// last
+		if len(e.buf) == chunkSize {
 			if err := e.chunk(false); err != nil {
 				return n - len(p), err
 			}
@@ -240,7 +248,7 @@ func (e *Writer) chunk(last bool) error {
 	return e.put(e.sealed)
 }
 
-// End writes the last chunk of the state. It returns the backup's digest and the number of bytes
+// End writes the last chunk of the snapshot. It returns the backup's digest and the number of bytes
 // written so far.
 func (e *Writer) End() (digest [32]byte, size uint64, err error) {
 	if err := e.chunk(true); err != nil {
@@ -280,7 +288,7 @@ type Reader struct {
 	header Header
 	sum    [32]byte // SHA-256 of the header's line
 	number uint64
-	chunks [2][]byte // two alternating ciphertext buffers (see next)
+	chunks [2][]byte // two ciphertext buffers; Reader.next alternates between them
 	ended  bool
 	digest [32]byte
 }
@@ -313,7 +321,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	return e, nil
 }
 
-// Header returns the header. It is not verified.
+// Header returns the file's header, which has not been verified.
 func (e *Reader) Header() Header { return e.header }
 
 func (e *Reader) readError(err error, why string) error {
@@ -371,7 +379,7 @@ func (e *Reader) next() ([]byte, error) {
 	return b, nil
 }
 
-// Skip reads up to the end of the state without decrypting it.
+// Skip reads to the end of the encrypted snapshot without decrypting it.
 func (e *Reader) Skip() error {
 	for !e.ended {
 		if _, err := e.next(); err != nil {
@@ -381,8 +389,8 @@ func (e *Reader) Skip() error {
 	return nil
 }
 
-// Proof reads the rest of the file after the state. It also returns the digest that the proof must
-// cover.
+// Proof reads the proof that follows the snapshot in the file. It also returns the file's digest,
+// which the caller must check against the proof.
 func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	if !e.ended {
 		return p, digest, errors.New("the proof follows the state: read the state first")
@@ -409,14 +417,14 @@ func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	return p, e.digest, nil
 }
 
-// Body decrypts the state with the operators' key. If reading fails before EOF, no part of the
-// state may be used.
-func (e *Reader) Body(operators *hybrid.Key) (io.Reader, error) {
+// Body returns a reader that decrypts the snapshot, using the key holders' private key. If reading
+// fails before EOF, the caller must discard everything it has read.
+func (e *Reader) Body(keyHolders *hybrid.Key) (io.Reader, error) {
 	info, err := keyInfo(e.header)
 	if err != nil {
 		return nil, err
 	}
-	key, err := operators.Open(e.header.Key, info)
+	key, err := keyHolders.Open(e.header.Key, info)
 	if err != nil {
 		return nil, fmt.Errorf("open the key of the backup: %w", err)
 	}
@@ -450,7 +458,8 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// open decrypts one chunk. It reads one chunk ahead to find out whether this is the last.
+// open decrypts one chunk. Decryption needs to know whether the chunk is the last in the file, so
+// open reads one chunk ahead.
 func (b *body) open() (err error) {
 	if b.ahead == nil {
 		if b.ahead, err = b.file.next(); err != nil {

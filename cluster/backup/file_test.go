@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "write the golden file anew")
 
-func operators(t testing.TB) *hybrid.Key {
+func keyHolders(t testing.TB) *hybrid.Key {
 	t.Helper()
 	key, err := hybrid.DeriveKey(secret.New(bytes.Repeat([]byte{7}, 32)))
 	if err != nil {
@@ -31,7 +31,7 @@ var header = backup.Header{
 	Cluster: "000102030405060708090a0b0c0d0e0f", Name: "test", Origin: "hizo/000102030405060708090a0b0c0d0e0f",
 	Created: 1_700_000_000_000,
 	Version: "v1", Index: 9, Term: 2, Records: 4, Root: bytes.Repeat([]byte{1}, 32), Bytes: 200_000, Threshold: 2,
-	Operators: 3, Deal: []byte("deal"),
+	KeyHolders: 3, Deal: []byte("deal"),
 }
 
 var proof = backup.Proof{
@@ -56,7 +56,7 @@ func state(n int) []byte {
 func write(t testing.TB, body []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	w, err := backup.NewWriter(&out, header, operators(t).Public())
+	w, err := backup.NewWriter(&out, header, keyHolders(t).Public())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,13 +73,13 @@ func write(t testing.TB, body []byte) []byte {
 	return out.Bytes()
 }
 
-// read decrypts a file with the operators' key, and returns its content.
+// read decrypts a file with the key holders' key, and returns its content.
 func read(t testing.TB, file []byte) ([]byte, error) {
 	r, err := backup.NewReader(bytes.NewReader(file))
 	if err != nil {
 		return nil, err
 	}
-	in, err := r.Body(operators(t))
+	in, err := r.Body(keyHolders(t))
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func TestChunksKnowTheirPosition(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		in, err := r.Body(operators(t))
+		in, err := r.Body(keyHolders(t))
 		if err != nil {
 			t.Fatal(err)
 		}

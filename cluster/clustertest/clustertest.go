@@ -1,5 +1,6 @@
-// Package clustertest starts whole clusters in the process of a test. They use real connections,
-// Raft, and files below t.TempDir. Their seals are software seals, unless the test provides others.
+// Package clustertest starts whole clusters inside the test process. The nodes use real
+// connections, real Raft, and files below t.TempDir. They use software seals instead of HSMs,
+// unless the test provides other seals.
 //
 //	c := clustertest.Start(t, clustertest.Options{})    // three voters, unsealed, shares dealt
 //	leader := c.Leader()
@@ -39,28 +40,30 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// Patience is the timeout of each wait. It is long because machines that run many tests at once are
-// slow.
+// Patience is the timeout of every wait in this package. It is long because machines that run many
+// tests at once are slow.
 const Patience = 60 * time.Second
 
 // Options configures a test cluster. The zero value gives three nodes with software seals, and
-// three operator shares with a threshold of two.
+// three key holders, any two of whom can unseal the cluster.
 type Options struct {
-	Nodes     int
-	Operators int // number of operator shares; default 3
-	Threshold int // operator shares needed to unseal; default 2
+	Nodes      int
+	KeyHolders int // number of key holder shares; default 3
+	Threshold  int // key holder shares needed to unseal; default 2
 
-	// OpenSeal opens the seal of a node at each start. dir is the directory of that node.
+	// OpenSeal opens a node's seal device each time the node starts. The dir argument is the node's
+	// directory.
 	OpenSeal func(t testing.TB, dir, id string) seal.Seal
 
-	Clock           *Clock            // clock shared by all nodes; default: a new Clock
-	Clocks          map[string]*Clock // per-node clocks that override Clock, by node ID
-	Seeds           bool              // whether each node gets the other nodes' current peer addresses as seeds
+	Clock  *Clock            // clock shared by all nodes; default: a new Clock
+	Clocks map[string]*Clock // per-node clocks that override Clock, by node ID
+	// whether each node is configured with the current addresses of the other nodes (its seeds)
+	Seeds           bool
 	Profile         cluster.Profile
 	CheckpointEvery time.Duration
 	SnapshotBytes   int64           // 0 selects the production default
 	CatchUpBytes    int64           // 0 selects the production default
-	Stabilize       time.Duration   // stabilization time before promotion to voter; default 1 ms
+	Stabilize       time.Duration   // how long a node must be healthy before it becomes a voter; default 1 ms
 	Preferred       map[string]bool // IDs of the preferred leaders; read whenever a node starts
 	ReturnAfter     time.Duration   // 0 selects the production default
 	DiskReserve     uint64          // reserved disk space in bytes; default 0
@@ -138,8 +141,8 @@ func New(t testing.TB, opts Options) *Cluster {
 	if opts.Nodes == 0 {
 		opts.Nodes = 3
 	}
-	if opts.Operators == 0 {
-		opts.Operators, opts.Threshold = 3, 2
+	if opts.KeyHolders == 0 {
+		opts.KeyHolders, opts.Threshold = 3, 2
 	}
 	if opts.Stabilize == 0 {
 		opts.Stabilize = time.Millisecond
@@ -165,7 +168,9 @@ func New(t testing.TB, opts Options) *Cluster {
 			return s
 		}
 	}
-	c := &Cluster{T: t, opts: opts, dir: t.TempDir()} // call TempDir first, so that its cleanup runs last
+	// Register Close after calling TempDir. Cleanups run in reverse order, so the nodes stop before
+	// their directory is removed.
+	c := &Cluster{T: t, opts: opts, dir: t.TempDir()}
 	t.Cleanup(c.Close)
 	for range opts.Nodes {
 		c.Add()
@@ -173,8 +178,8 @@ func New(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// Start starts a cluster, and waits until it is ready: every node is a voter, is unsealed and has a
-// share.
+// Start starts a cluster, and waits until every node is a voter, is unsealed and holds a share of
+// the root key.
 func Start(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	c := New(t, opts)
@@ -210,7 +215,7 @@ func (c *Cluster) Init() {
 		hash = bytes.Repeat([]byte{7}, 32)
 	}
 	result, err := c.Nodes[0].Init(ctx, cluster.InitRequest{
-		Name: "test", Operators: c.opts.Operators, Threshold: c.opts.Threshold, Development: c.opts.Development,
+		Name: "test", KeyHolders: c.opts.KeyHolders, Threshold: c.opts.Threshold, Development: c.opts.Development,
 		EnrollmentHash: hash, EnrollmentRoles: c.opts.EnrollmentRoles, EnrollmentTTL: time.Hour,
 	})
 	if err != nil {
@@ -252,7 +257,7 @@ func (c *Cluster) Approve(id string) {
 		c.T.Fatalf("approve: no member %s", id)
 	}
 	body, err := leader.Membership().ApproveBody(id, m.Key)
-	for errors.Is(err, cluster.ErrSealed) { // the leader was elected before it was unsealed
+	for errors.Is(err, cluster.ErrSealed) { // a newly elected leader may still be sealed, so retry
 		body, err = c.unsealedLeader().Membership().ApproveBody(id, m.Key)
 	}
 	if err != nil {
@@ -292,7 +297,7 @@ func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 	}
 }
 
-// Leader waits for a leader that accepts records, and returns it.
+// Leader waits for a leader that is ready to accept proposals, and returns it.
 func (c *Cluster) Leader() *Node {
 	c.T.Helper()
 	var leader *Node
@@ -328,7 +333,7 @@ func (c *Cluster) Running() (list []*Node) {
 }
 
 // AwaitReady waits until all running nodes are voters, are unsealed, and have proven that they hold
-// their shares.
+// their shares of the root key.
 func (c *Cluster) AwaitReady() {
 	c.T.Helper()
 	running := c.Running()
@@ -393,7 +398,8 @@ func (c *Cluster) Kill(n *Node) {
 	}
 	_ = n.Mux.Close()
 	state, aside := filepath.Join(n.Dir, "data", "state"), filepath.Join(n.Dir, "aside")
-	// Pebble may replace files while they are being copied, in which case the copy is retried.
+	// Copy the state directory. The Pebble database may replace files during the copy, so retry
+	// until the file listing is unchanged.
 	var err error
 	for range 50 {
 		before := listing(state)
@@ -551,20 +557,22 @@ func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), Patience)
 }
 
-// Transfer transfers leadership from one node to another, and waits until that node leads.
+// Transfer transfers leadership from one node to another, and waits until leadership has moved.
 func (c *Cluster) Transfer(from, to *Node) {
 	c.T.Helper()
 	c.Await("leadership to move", func() bool {
 		if from.IsLeader() {
 			ctx, cancel := c.context()
 			defer cancel()
-			_ = from.TransferLeadership(ctx, to.ID) // the next line checks that the transfer succeeded
+			// the error is ignored, because Await retries until leadership has moved
+			_ = from.TransferLeadership(ctx, to.ID)
 		}
 		return to.IsLeader() || !from.IsLeader()
 	})
 }
 
-// Forget kills a node, deletes its data, and starts it again as a new node with the same seal.
+// Forget kills a node, deletes its data, and starts it again as a new node with the same seal
+// device.
 func (c *Cluster) Forget(n *Node) {
 	c.T.Helper()
 	c.Kill(n)

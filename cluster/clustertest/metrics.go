@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Metric returns the value of a counter or gauge, or 0 if the series does not exist. labels must be
-// all labels of the series.
+// Metric returns the value of a counter or gauge, or 0 if the series does not exist. The labels
+// argument must contain every label of the series.
 func Metric(t testing.TB, g prometheus.Gatherer, name string, labels prometheus.Labels) float64 {
 	t.Helper()
 	families, err := g.Gather()

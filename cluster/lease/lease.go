@@ -3,11 +3,14 @@
 //
 // Crash recovery:
 //
-//   - A user is created between two records, "creating" and "active". After a crash in between, the
-//     lease expires at its deadline, and the user is dropped whether or not it exists.
+//   - A user is created between two log records, which set the lease to "creating" and to "active".
+//
+// After a crash in between, the lease expires at its deadline, and the user is dropped if it
+// exists.
 //   - The current leader retries dropping a user until the outcome is committed.
-//   - A call that was in flight when its leader stopped may reach the server late. So a user whose
-//     creation was never confirmed is dropped a second time, minutes later.
+//   - A call from a stopped leader may still reach the database server late. So a user whose
+//
+// creation was never confirmed is dropped a second time, minutes later.
 package lease
 
 import (
@@ -34,37 +37,38 @@ import (
 
 // Actions of the engine's audit records.
 const (
-	ActionAdmin = "lease.admin" // the administrator's login was read
-	ActionDrop  = "lease.drop"  // a user was dropped, or could not be dropped
+	ActionAdmin = "lease.admin" // the credentials of the database administrator were read
+	ActionDrop  = "lease.drop"  // an attempt to drop a database user succeeded or failed
 )
 
-// ErrAdmin means that the administrator's credentials for a role cannot be read.
+// ErrAdmin means that the database administrator's credentials for a lease role cannot be read.
 var ErrAdmin = errors.New("the secret with the administrator's login cannot be read")
 
-// ErrKind means that this node does not support the kind of target.
+// ErrKind means that this node does not support the requested kind of database server.
 var ErrKind = errors.New("no such kind of target")
 
 // Config configures an Engine.
 type Config struct {
-	Users         map[string]target.Users // implementations by target kind
+	// user management implementations, by kind of database server (such as "redis")
+	Users         map[string]target.Users
 	Logger        *slog.Logger
 	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
 	CreateTimeout time.Duration // timeout for creating one user; default 4 s, less than the client's timeout
-	Workers       int           // concurrent calls per server; default 4
-	BatchSize     int           // outcomes per log entry; default 64, at most fsm.MaxLeaseBatch
+	Workers       int           // concurrent calls per database server; default 4
+	BatchSize     int           // leases handled per log entry; default 64, at most fsm.MaxLeaseBatch
 	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
 }
 
-// Engine creates and drops users. It holds no state that the next leader would need.
+// Engine creates and drops database users. It holds no state that the next leader would need.
 type Engine struct {
 	cfg Config
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]*slots // semaphores by server; an entry is removed when its server has no calls
+	slots map[string]*slots // semaphores by database server; an entry is removed when its server has no calls
 }
 
-// slots is a semaphore that limits concurrent calls to one server.
+// slots is a semaphore that limits concurrent calls to one database server.
 type slots struct {
 	taken chan struct{} // one element per running call
 	calls int           // number of running or waiting calls; guarded by Engine.mu
@@ -92,7 +96,7 @@ func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	return users, nil
 }
 
-// Check returns an error if the options are not valid for this kind of target.
+// Check returns an error if config is not valid for the given kind of database server.
 func (e *Engine) Check(kind string, config map[string]string) error {
 	users, err := e.usersOfKind(kind)
 	if err != nil {
@@ -101,8 +105,8 @@ func (e *Engine) Check(kind string, config map[string]string) error {
 	return users.Check(config)
 }
 
-// Server returns the key that identifies a role's server. Roles at the same server share one
-// revocation queue.
+// Server returns a string that identifies the database server in a lease role's configuration.
+// Roles with the same server share one revocation queue.
 func Server(kind string, config map[string]string) string {
 	if socket := config["socket"]; socket != "" {
 		return kind + " " + socket
@@ -123,14 +127,15 @@ func NewUser(id [16]byte) (username string, password secret.Bytes) {
 	return Username(id), secret.New(text)
 }
 
-// Username derives the name of a lease's user from the lease ID, so a leader needs only the lease
-// to drop the user. The name has 31 characters, which every server accepts.
+// Username derives the name of a lease's database user from the lease ID, so a leader needs only
+// the lease to drop the user. The name has 31 characters, a length that every supported database
+// accepts.
 func Username(id [16]byte) string { return "hizo_" + encoding.EncodeToString(id[:]) }
 
 // encoding uses only letters and digits, which need no escaping in SQL, in a shell or in a URL.
 var encoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// Admin holds the administrator's credentials for a role's server.
+// Admin holds the administrator's credentials for the database server of a lease role.
 type Admin struct {
 	Value   target.Value
 	Version uint32
@@ -139,20 +144,20 @@ type Admin struct {
 // Wipe clears the credentials.
 func (a Admin) Wipe() { envelope.WipeValue(a.Value) }
 
-// ReleaseAdmin decrypts the administrator's credentials for a request. It first commits an audit
-// record, whose detail is the string why. The error wraps ErrAdmin if the secret cannot be read.
-// The caller wipes the result.
+// ReleaseAdmin decrypts the database administrator's credentials for a request. It first commits an
+// audit record, with the `why` argument as its detail. The error wraps ErrAdmin if the secret
+// cannot be read. The caller must wipe the result.
 func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, why string) (Admin, error) {
 	return admin(ctx, cluster.NewTerm(n, 0, time.Now), role, why)
 }
 
-// admin reads the current credentials on every use, so leases keep working when the administrator's
-// secret is rotated.
+// admin reads the database administrator's current credentials. They are not cached, so leases keep
+// working when that secret is rotated.
 func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string) (Admin, error) {
 	where := role.AdminVault + "/" + role.AdminPath
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.AdminVault, Path: role.AdminPath}}},
 		fsm.Audit{Action: ActionAdmin, Resource: where, Decision: fsm.Allowed, Detail: why})
-	if _, refused := errors.AsType[*cluster.CodeError](err); refused {
+	if _, rejected := errors.AsType[*cluster.CodeError](err); rejected {
 		return Admin{}, fmt.Errorf("%w: %s: store its fields username and password with `hizo secret put`",
 			ErrAdmin, where)
 	}
@@ -162,8 +167,8 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string)
 	return Admin{Value: values[0].Value, Version: values[0].Ref.Version}, nil
 }
 
-// expiryMargin is added to a lease's expiry to get the time at which the server itself disables the
-// user. It allows for clock skew between the server and the cluster.
+// expiryMargin is how long after a lease's expiry the database server itself disables the user. The
+// margin allows for clock skew between that server and the cluster.
 const expiryMargin = time.Minute
 
 func userOf(role fsm.LeaseRole, l fsm.Lease, admin Admin) target.User {
@@ -182,7 +187,7 @@ func (e *Engine) Create(
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error { return users.Create(ctx, user) })
 }
 
-// Renew sets the lease's new expiry at the server.
+// Renew updates the expiry of the lease's user on the database server.
 func (e *Engine) Renew(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
 		return users.Renew(ctx, userOf(role, l, admin))
@@ -197,8 +202,8 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 	})
 }
 
-// call runs one call to a server on behalf of a client. Concurrent calls are limited per server, so
-// a hung server blocks only a few clients.
+// call runs one call to a database server on behalf of a client. Concurrent calls are limited per
+// server, so a hung server blocks only a few clients.
 func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.Context, target.Users) error) error {
 	users, err := e.usersOfKind(role.Target)
 	if err != nil {
@@ -231,7 +236,7 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 }
 
 // SafeMessage returns a description of err that is safe to show and to store. It never includes
-// text from a server, which could contain a secret.
+// text from a database server, which could contain a secret.
 func (e *Engine) SafeMessage(err error) string {
 	if t, ok := errors.AsType[*target.Error](err); ok {
 		return t.Error()

@@ -15,9 +15,10 @@ import (
 )
 
 // errTampered means that the MAC of a lease or of its role is invalid.
-var errTampered = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease failed clear`")
+var errTampered = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user manually, then run `hizo lease failed clear`")
 
-// RunLeaderTask expires the leases that are due and drops their users, until ctx ends.
+// RunLeaderTask expires the leases that are due and drops their users, until ctx is done. It runs
+// two goroutines:
 //
 //	sweep     one goroutine puts leases that are due into the queue of their server. One batch is in flight at a time, so that
 //	          other requests still get into the log, however many leases end together.
@@ -29,16 +30,17 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// waitForWork sleeps for Config.MinInterval, and then waits for the first of these events: the
-// channel changed or ended is signaled, cluster time reaches the deadline until (if known is true),
-// or one minute passes. It returns false if ctx is done.
+// waitForWork sleeps for Config.MinInterval, and then waits until either channel is signaled or one
+// minute has passed. If `known` is true, it also stops waiting at the cluster time `until`. It
+// returns false if ctx is done.
 func (e *Engine) waitForWork(
 	ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool,
 ) bool {
 	if !cluster.Pause(ctx, e.cfg.MinInterval) {
 		return false
 	}
-	wait := time.Minute // cluster time advances even when nothing is written
+	// wake up at least once a minute, because leases can expire without any change being signaled
+	wait := time.Minute
 	if known {
 		wait = min(wait, max(0, time.Duration(until-t.Now().UnixMilli())*time.Millisecond))
 	}
@@ -54,8 +56,8 @@ func (e *Engine) waitForWork(
 	return true
 }
 
-// throttle sleeps as long as the last batch took, so that a backlog uses at most half of the log's
-// throughput.
+// throttle sleeps for as long as the last batch took, up to 250 ms. This limits a backlog of
+// revocations to about half of the Raft log's throughput.
 func throttle(ctx context.Context, since time.Time) bool {
 	return cluster.Pause(ctx, min(time.Since(since), 250*time.Millisecond))
 }
@@ -79,7 +81,7 @@ func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 // sweepOnce queues one batch of expired leases for revocation, and reports whether more are due.
 func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term) bool {
 	if _, err := t.Keyring(); err != nil {
-		return false // a sealed node could not drop the users
+		return false // this node is sealed, so it cannot decrypt the credentials needed to drop users
 	}
 	result, err := t.Propose(ctx, &fsm.LeaseSweep{Limit: uint32(e.cfg.BatchSize)})
 	if err != nil {
@@ -96,7 +98,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var mu sync.Mutex
-	busy := map[string]bool{} // servers whose revocation queue a goroutine is draining
+	busy := map[string]bool{} // database servers for which a drainQueue goroutine is running
 	ended := make(chan struct{}, 1)
 	for {
 		changed := t.Store().Notable()
@@ -123,15 +125,18 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 				next, known = at, true
 			}
 		}
-		if !e.waitForWork(ctx, t, changed, ended, next, known) { // rescan when a drain goroutine exits, because its queue may have grown meanwhile
+		// also wake up when a drainQueue goroutine exits, because its queue may have grown
+		// meanwhile
+		if !e.waitForWork(ctx, t, changed, ended, next, known) {
 			return
 		}
 	}
 }
 
-// drainQueue drops the users that are due at one server. It scans the queue with a cursor, and
-// restarts only at the end. Reading each batch from the front would rescan the tombstones that
-// dropped users leave in the index.
+// drainQueue drops the users that are due for revocation at one database server. It scans the queue
+// with a cursor, and returns to the front only after it reaches the end. Reading each batch from
+// the front would be slow, because the storage engine would have to skip the deletion markers of
+// all earlier batches.
 func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, server string) {
 	slot, handled := "", 0
 	down := map[[16]byte]outage{}
@@ -162,7 +167,7 @@ func (e *Engine) processBatch(
 ) bool {
 	results := e.dropBatch(ctx, t, leases, down)
 	if ctx.Err() != nil {
-		return false // the next leader repeats the batch
+		return false // leadership was lost; the next leader will process this batch again
 	}
 	body := &fsm.LeaseOutcomes{}
 	var audits []fsm.Audit
@@ -196,23 +201,26 @@ func (e *Engine) processBatch(
 	return err == nil
 }
 
-// Each role has a circuit breaker. After maxFailures failed calls without a success, the rest of
-// the batch fails without calling the server, and so do further batches for outageDuration.
+// Each lease role has a circuit breaker. After maxFailures failed calls and no successful call, the
+// role's remaining leases in the batch fail without contacting the database server. The role's
+// leases in later batches fail in the same way until outageDuration has passed.
 const (
 	maxFailures    = 3
 	outageDuration = 30 * time.Second
 )
 
-// outage is an open circuit breaker: no calls are made for the role until it expires.
+// outage is an open circuit breaker. Until it expires, the database server is not called for the
+// lease role.
 type outage struct {
 	err   error
 	until time.Time
 }
 
-// dropBatch drops the users of a batch with a few concurrent calls. Users of one role share the
-// administrator's credentials and a circuit breaker, so a server that is down costs a few timeouts,
-// not thousands. The order is random, because otherwise three users that cannot be dropped would
-// block all others forever.
+// dropBatch drops the database users of a batch of leases, with a few concurrent calls. Leases of
+// one role share the administrator's credentials and a circuit breaker, so a server that is down
+// costs a few timeouts, not thousands. The users are dropped in random order. In a fixed order, a
+// few users that cannot be dropped would open the circuit breaker every time, and the users after
+// them would never be tried.
 func (e *Engine) dropBatch(ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage) []error {
 	results := make([]error, len(leases))
 	groups := map[[16]byte]*group{}
@@ -292,7 +300,7 @@ func verifyMAC(t *cluster.Term, record fsm.MACed, mac []byte) error {
 	if errors.Is(err, keyring.ErrMAC) {
 		return fmt.Errorf("%w: %w", errTampered, err)
 	}
-	return err // for example because the node was sealed meanwhile
+	return err
 }
 
 func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Lease) error {

@@ -30,7 +30,8 @@ func TestServerThatHangs(t *testing.T) {
 	w := start(t, 1)
 	w.role("other", "stub two")
 	hanging := map[string]bool{}
-	expires := w.now() + (10 * time.Minute).Milliseconds() // opening the leases takes 1,200 commits
+	// a late expiry, because creating the leases takes 1,200 commits
+	expires := w.now() + (10 * time.Minute).Milliseconds()
 	const n = 300
 	for range n {
 		hanging[w.open("db", expires).Username] = true
@@ -60,8 +61,8 @@ func TestServerThatHangs(t *testing.T) {
 		}
 		return tried == n
 	})
-	// There must not be one timeout per lease: once the server is found to be down, the rest of the
-	// batch fails without a call.
+	// The leader must not wait for one timeout per lease. Once it finds that the server is down, it
+	// fails the rest of the batch without calling the server.
 	if calls := calls.Load(); calls > n/3 {
 		t.Errorf("%d calls for %d users were made to the server that hangs", calls, n)
 	}
@@ -106,13 +107,13 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
 	l := w.newLease("db", w.now()+time.Minute.Milliseconds())
-	l.Username = "postgres" // whom the MAC does not name
+	l.Username = "postgres" // tamper with the lease: its MAC was computed for another user name
 	w.ok(w.command(l.Principal, &fsm.LeaseCreate{Lease: l}))
 	w.ok(w.command(l.Principal, &fsm.LeaseActivate{ID: l.ID}))
-	w.Await("a dead letter", func() bool {
+	w.Await("a failed lease", func() bool {
 		w.advanceClock(time.Minute)
-		dead, _ := w.Leader().Store().IrrevocableLeases("", 10)
-		return len(dead) == 1 && strings.Contains(dead[0].LastError, "changed outside the cluster")
+		irrevocable, _ := w.Leader().Store().IrrevocableLeases("", 10)
+		return len(irrevocable) == 1 && strings.Contains(irrevocable[0].LastError, "changed outside the cluster")
 	})
 	if n := w.server.dropped.Load(); n != 0 {
 		t.Errorf("%d users were dropped on its word", n)

@@ -54,8 +54,8 @@ func BenchmarkAppend(b *testing.B) {
 
 // BenchmarkSyncedWrite compares the two ways to overwrite three blocks durably.
 func BenchmarkSyncedWrite(b *testing.B) {
-	const size, places = 3 * block, 128
-	data := make([]byte, size*places)
+	const size, slots = 3 * block, 128
+	data := make([]byte, size*slots)
 	cached, err := os.Create(filepath.Join(b.TempDir(), "file"))
 	if err != nil {
 		b.Fatal(err)
@@ -70,11 +70,11 @@ func BenchmarkSyncedWrite(b *testing.B) {
 		b.Fatal(err)
 	}
 	b.Run("direct", func(b *testing.B) {
-		measure(b, func(i int) error { _, err := direct.WriteAt(data[:size], int64(i%places*size)); return err })
+		measure(b, func(i int) error { _, err := direct.WriteAt(data[:size], int64(i%slots*size)); return err })
 	})
 	b.Run("fdatasync", func(b *testing.B) {
 		measure(b, func(i int) error {
-			_, err := cached.WriteAt(data[:size], int64(i%places*size))
+			_, err := cached.WriteAt(data[:size], int64(i%slots*size))
 			return errors.Join(err, unix.Fdatasync(int(cached.Fd())))
 		})
 	})

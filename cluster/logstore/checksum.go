@@ -11,9 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// bbolt checksums only its two meta pages. If a bit of an entry flipped on disk, this node alone
-// would apply a wrong entry. So entries and stable values carry a CRC-32C. It detects accidental
-// corruption; the MACs of the records detect tampering.
+// bbolt checksums only its two meta pages. If a bit of an entry flipped on disk, this node would
+// apply a wrong entry and diverge from the other nodes. So log entries and the values of Raft's
+// stable store carry a CRC-32C. The CRC detects accidental corruption. Deliberate tampering is
+// detected by the MACs on the records.
 //
 //	entry         Extensions = caller's extensions ‖ crc (4 bytes, big endian) ‖ format (1 byte)
 //	stable value  value = caller's value ‖ crc (4 bytes, big endian) ‖ format (1 byte)
@@ -89,8 +90,8 @@ func seal(entries []*raft.Log) []*raft.Log {
 	return sealed
 }
 
-// readVerified reads an entry with the get function, verifies its checksum, and strips it. It
-// returns raft.ErrLogNotFound unwrapped, because raft compares it with ==.
+// readVerified reads an entry with the get function, and verifies and removes its checksum. It
+// returns raft.ErrLogNotFound unwrapped, because raft compares that error with ==.
 func readVerified(path string, index uint64, entry *raft.Log, get func(uint64, *raft.Log) error) error {
 	var e raft.Log
 	if err := get(index, &e); err != nil {

@@ -305,7 +305,7 @@ func TestDamagedFile(t *testing.T) {
 		must(t, err)
 		return p, b
 	}
-	refuse := func(t *testing.T, p string, damaged []byte) {
+	reject := func(t *testing.T, p string, damaged []byte) {
 		t.Helper()
 		must(t, os.WriteFile(p, damaged, 0o600))
 		_, err := Open(p, Config{})
@@ -336,7 +336,7 @@ func TestDamagedFile(t *testing.T) {
 		if found == 0 {
 			t.Fatal("no entry found in the file")
 		}
-		refuse(t, p, b)
+		reject(t, p, b)
 	})
 	t.Run("flipped bit in the term", func(t *testing.T) {
 		p, b := build(t)
@@ -346,12 +346,12 @@ func TestDamagedFile(t *testing.T) {
 		}
 		bad := bytes.Clone(sealed)
 		bad[7] ^= 1
-		refuse(t, p, bytes.ReplaceAll(b, sealed, bad))
+		reject(t, p, bytes.ReplaceAll(b, sealed, bad))
 	})
 	t.Run("truncated", func(t *testing.T) {
 		p, b := build(t)
 		for _, n := range []int{0, 1, 100, 4096, 8192, 16384, len(b) / 2} {
-			refuse(t, p, b[:n])
+			reject(t, p, b[:n])
 		}
 	})
 	t.Run("pages of noise", func(t *testing.T) {
@@ -359,11 +359,11 @@ func TestDamagedFile(t *testing.T) {
 		for i := 4 * 4096; i < len(b); i++ {
 			b[i] = byte(i * 7)
 		}
-		refuse(t, p, b)
+		reject(t, p, b)
 	})
 	t.Run("no database", func(t *testing.T) {
 		p := path(t)
-		refuse(t, p, bytes.Repeat([]byte("hello"), 10000))
+		reject(t, p, bytes.Repeat([]byte("hello"), 10000))
 	})
 }
 

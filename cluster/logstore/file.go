@@ -76,8 +76,9 @@ func create(path string, lock time.Duration) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
-// HasOldFormat reports whether a build from before the first release wrote the log at path. It
-// writes nothing. The result is false if the log is missing, damaged or in use; Open reports that.
+// HasOldFormat reports whether the log at path was written by a pre-release build. It writes
+// nothing. It returns false if the log is missing, damaged or in use, and leaves those cases to
+// Open.
 func HasOldFormat(path string) (old bool) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -85,7 +86,8 @@ func HasOldFormat(path string) (old bool) {
 	}
 	_ = viewFile(path, info.Size(), time.Millisecond, func(tx *bbolt.Tx) error {
 		if conf := tx.Bucket([]byte("conf")); conf != nil {
-			term := conf.Get(keyCurrentTerm) // always present: Raft writes the current term at each start
+			// this key always exists, because Raft writes the current term at each start
+			term := conf.Get(keyCurrentTerm)
 			old = len(term) == 8+sumSize && term[len(term)-1] == oldSumFormat
 		}
 		return nil
@@ -93,10 +95,12 @@ func HasOldFormat(path string) (old bool) {
 	return old
 }
 
-// viewFile calls view in a read-only transaction, and guards against corruption, which bbolt does
-// not handle. bbolt panics on a corrupt page, sometimes in its own goroutine, where the panic
-// cannot be recovered. It faults on a page beyond the end of a truncated file. And it treats an
-// empty file as a new database.
+// viewFile calls the view function in a read-only transaction. It also guards against three kinds
+// of corruption that bbolt does not handle:
+//   - bbolt panics on a corrupt page, sometimes in its own goroutine, where the panic cannot be
+//     recovered.
+//   - bbolt causes a memory fault when it reads a page beyond the end of a truncated file.
+//   - bbolt treats an empty file as a new database.
 func viewFile(path string, size int64, lock time.Duration, view func(*bbolt.Tx) error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -120,7 +124,7 @@ func viewFile(path string, size int64, lock time.Duration, view func(*bbolt.Tx) 
 	})
 }
 
-// inspect reads and checks the database and its journal before either is written.
+// inspect reads and checks the database and its journal, without modifying them.
 func inspect(path string, size int64, lock time.Duration) (held sizeIndex, err error) {
 	var anchored []byte
 	err = viewFile(path, size, lock, func(tx *bbolt.Tx) error {
@@ -237,8 +241,9 @@ func lockHolder(path string) (pid int, name string) {
 	return 0, ""
 }
 
-// checksumBackend adds checksums to stable values and verifies them. Log entries pass through with
-// their checksums, because the cache above stores them that way; readVerified verifies those.
+// checksumBackend adds checksums to the values of Raft's stable store, and verifies them on reads.
+// It passes log entries through unchanged, because Store adds their checksums itself and verifies
+// them with readVerified.
 type checksumBackend struct {
 	backend
 	path string

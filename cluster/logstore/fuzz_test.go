@@ -26,7 +26,7 @@ func FuzzEntry(f *testing.F) {
 		var held sizeIndex
 		if err := inspectEntry("raft.db", binary.BigEndian.AppendUint64(nil, 7), b, &held); err != nil {
 			if len(held.list) != 0 {
-				t.Fatal("a refused entry was counted")
+				t.Fatal("a rejected entry was counted")
 			}
 			return
 		}

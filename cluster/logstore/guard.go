@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// StalledError is the reason for exiting after a write to the log exceeded its deadline.
+// StalledError means that a write to the Raft log exceeded its deadline. The process exits with
+// this error.
 type StalledError struct {
 	Path  string
 	What  string
@@ -24,8 +25,9 @@ func (e *StalledError) Error() string {
 // and 666). guard cannot just return an error: the write would continue, and could later append its
 // entries after newer ones.
 //
-// The deadline is counted in ten steps. A pause of the whole process (SIGSTOP, a frozen container)
-// is not the disk's fault, and uses up at most one step.
+// The deadline is measured as ten consecutive sleeps rather than one. If the whole process is
+// paused (SIGSTOP, a frozen container), the pause then uses up at most one sleep, and is not
+// mistaken for a hung disk.
 func (s *Store) guard(what string, write func() error) error {
 	const steps = 10
 	var over atomic.Bool // set by whichever happens first: the write returns or the deadline passes
@@ -43,12 +45,12 @@ func (s *Store) guard(what string, write func() error) error {
 	err := write()
 	timer.Stop()
 	if !over.CompareAndSwap(false, true) {
-		select {} // the process is exiting
+		select {} // block forever, because the process is exiting
 	}
 	return err
 }
 
-// fatal exits the process. It never returns to the calling write.
+// fatal exits the process. It never returns, even if Config.Exit does.
 func (s *Store) fatal(err error) {
 	s.exit(err)
 	select {}

@@ -12,40 +12,44 @@ import (
 )
 
 const (
-	// JournalBytes is the combined size of both halves of a new journal. It bounds the memory and
-	// disk space for entries not yet moved to bbolt, and how long a move keeps the disk busy.
+	// JournalBytes is the file size of a new journal. It limits the memory and disk space used by
+	// entries that have not been moved to bbolt yet. It also limits how long moving them keeps the
+	// disk busy.
 	JournalBytes = 2 << 20
 	// minBufferSize is large enough for Go to page-align the buffer, which direct I/O requires.
 	minBufferSize = 64 << 10
 )
 
-// journal is a write-ahead backend that appends with one write and one sync. bbolt alone needs two
-// syncs, and rewrites the last entries each time.
+// journal is a write-ahead log in front of the bbolt database. It makes an append cost one write
+// and one sync. bbolt alone needs two syncs per append, and rewrites the page with the last entries
+// each time.
 //
-// Appends fill one half of the file, while a goroutine moves the entries of the other half to
-// bbolt. A move stores the entries first, and then the anchor, which marks where replay starts.
-// After a crash between the two, the next start stores the same entries again. That is harmless,
-// because no entry is deleted or replaced until the anchor has advanced past its record.
+// The journal file has two halves. Appends fill one half, while a goroutine moves the entries of
+// the other half to bbolt. A move first stores the entries. It then updates the anchor, a value in
+// bbolt that marks the first journal record to replay at startup. After a crash between the two
+// steps, the next start stores the same entries again. That is harmless, because an entry is never
+// deleted or replaced while it can still be replayed.
 type journal struct {
 	backend
 	path  string // path of the database
 	log   *slog.Logger
 	guard func(what string, write func() error) error
 
-	// writing is held during an append, and guards these fields.
+	// The `writing` mutex is held during an append, and guards the fields below.
 	writing sync.Mutex
 	file    syncedFile
-	head    anchor     // head.next is the number of the next record
+	head    anchor     // current position in the journal; head.next is the number of the next record to write
 	half    int        // half of the file (0 or 1) that appends currently fill
 	used    int        // bytes used in the current half
 	moving  chan error // receives the result of the running move to bbolt; nil if there is none
-	behind  bool       // the last move to bbolt failed, so the other half is not free
-	buffer  []byte
+	// the last move to bbolt failed, so the inactive half of the file cannot be overwritten yet
+	behind bool
+	buffer []byte
 
 	// mu guards these fields. It is not held during a write.
 	mu      sync.Mutex
 	unmoved []*raft.Log // entries not yet moved to bbolt, ordered by index
-	broken  error       // set if a failed append may still be in the file
+	broken  error       // set if an append failed and its data could not be invalidated in the file
 }
 
 // create creates a journal of the given size, in bytes, for a new database.
@@ -88,11 +92,11 @@ func (j *journal) open(held *sizeIndex, size int) error {
 	return err
 }
 
-// skipRecord flushes the journal and skips the next record number, so that replay ignores anything
-// that an incomplete write left under that number. After an error no further record may be written,
-// because it is unknown which anchor is on disk.
+// skipRecord moves all entries to bbolt and skips the next record number. Replay then ignores
+// anything that an incomplete write left under that number. If skipRecord fails, the caller must
+// write no further records, because it is unknown whether the skip reached the disk.
 func (j *journal) skipRecord() error {
-	_ = j.awaitMove() // if this move failed, the next move retries it
+	_ = j.awaitMove() // the error is ignored, because the move below retries the same entries
 	j.head.next++
 	j.startMove()
 	return j.awaitMove()
@@ -100,7 +104,8 @@ func (j *journal) skipRecord() error {
 
 func (j *journal) StoreLog(e *raft.Log) error { return j.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs retains the entries, so the caller must not modify them.
+// StoreLogs appends entries to the journal. It keeps references to them, so the caller must not
+// modify them afterwards.
 func (j *journal) StoreLogs(entries []*raft.Log) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -138,16 +143,17 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// fits reports whether a record of this size can be written without a write to bbolt, which may
-// need more disk space.
+// fits reports whether a record of this size fits into the current half of the journal. Such a
+// record needs no additional disk space, whereas a write to bbolt might.
 func (j *journal) fits(size int) bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	return j.file != nil && j.used+size <= (j.head.size-block)/2
 }
 
-// switchHalves waits until the other half is free, starts moving this half's entries to bbolt, and
-// directs appends to the other half.
+// switchHalves makes appends continue in the inactive half of the journal file. It first waits
+// until that half's entries are in bbolt, and then starts moving the entries of the half that was
+// just filled.
 func (j *journal) switchHalves() error {
 	if _ = j.awaitMove(); j.behind {
 		if err := j.flush(); err != nil {
@@ -161,7 +167,7 @@ func (j *journal) switchHalves() error {
 
 // flush moves all entries to bbolt and waits for the move to finish.
 func (j *journal) flush() error {
-	_ = j.awaitMove() // if this move failed, the next move retries it
+	_ = j.awaitMove() // the error is ignored, because the move below retries the same entries
 	if first, _ := j.span(); first == 0 {
 		return nil
 	}
@@ -213,8 +219,9 @@ func (j *journal) move(entries []*raft.Log, head anchor) error {
 	return nil
 }
 
-// span returns the indexes of the first and the last unmoved entry, or zeros. Readers call it
-// before they read bbolt, so that they do not miss an entry that is being moved.
+// span returns the indexes of the first and the last entry that have not been moved to bbolt, or
+// zeros if there are none. Readers must call it before they read bbolt, so that they do not miss an
+// entry that is being moved.
 func (j *journal) span() (first, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -258,7 +265,8 @@ func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	return j.backend.GetLog(index, entry)
 }
 
-// DeleteRange blocks appends only if the range overlaps the journal.
+// DeleteRange deletes entries from bbolt. If the range includes entries that are still in the
+// journal, it first moves them to bbolt, and appends are blocked during that move.
 func (j *journal) DeleteRange(from, to uint64) error {
 	if first, _ := j.span(); first != 0 && first <= to {
 		j.writing.Lock()
@@ -271,13 +279,13 @@ func (j *journal) DeleteRange(from, to uint64) error {
 	return j.backend.DeleteRange(from, to)
 }
 
-// Close flushes the journal, so that later corruption of its last record cannot be mistaken for a
-// torn write.
+// Close moves all entries to bbolt before it closes the files. If the last record stayed in the
+// journal and were later corrupted, replay would mistake it for a torn write and drop it.
 func (j *journal) Close() (err error) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	if j.file != nil {
-		_ = j.flush() // if the flush fails, the next start retries it
+		_ = j.flush() // the error is ignored, because the next start moves the remaining entries
 		err, j.file = j.file.Close(), nil
 	}
 	return errors.Join(err, j.backend.Close())

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// syncedFile is a file whose writes are durable when they return. Offsets and lengths are whole
-// blocks.
+// syncedFile is a file whose writes are durable when they return. Offsets and lengths must be
+// multiples of the block size.
 type syncedFile interface {
 	io.WriterAt
 	io.Closer
@@ -27,8 +27,9 @@ type syncedFile interface {
 // for raft.db.
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// readJournal verifies and reads the journal of the database at path. The stored argument is the
-// encoded anchor from the database. The returned anchor points past the returned entries.
+// readJournal verifies and reads the journal of the database at path. The `stored` argument is the
+// encoded anchor from the database, which says where to start reading. The returned anchor points
+// past the returned entries.
 func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	a, err := decodeAnchor(stored)
 	if err != nil {
@@ -49,9 +50,10 @@ func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	return entries, a, nil
 }
 
-// unusedJournal handles a database without an anchor. It returns the anchor of a journal that was
-// created but never written to, or nil if there is no journal. Any other journal means that the
-// database was lost or replaced, which is an error.
+// unusedJournal checks the journal file of a database that does not refer to a journal yet. If the
+// file exists but was never written to, it returns an anchor (a reference to that file). If there
+// is no file, it returns nil. A file that has been written to is an error, because it means that
+// the database was lost or replaced.
 func unusedJournal(path string) (*anchor, error) {
 	file, err := os.ReadFile(JournalPath(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -69,8 +71,9 @@ func unusedJournal(path string) (*anchor, error) {
 	return nil, &CorruptError{Path: path, Err: fmt.Errorf("it is missing, or does not belong to %s", JournalPath(path))}
 }
 
-// createJournal creates an empty journal for the database at path. It reuses the journal of an
-// earlier attempt, whose anchor may have reached the disk despite an error.
+// createJournal creates an empty journal for the database at path. If an earlier attempt left an
+// empty journal, it reuses that file, because the database may refer to the file even though the
+// attempt reported an error.
 func createJournal(path string, size int) (*anchor, error) {
 	a, err := unusedJournal(path)
 	if err != nil {

@@ -22,9 +22,9 @@ import (
 //	entry   index (8) ‖ term (8) ‖ type (1) ‖ appended at (8, Unix ns or 0) ‖ length (4) ‖ data ‖ length (4) ‖ extensions
 //	anchor  id (16) ‖ size of the file (8) ‖ number of the first live record (8) ‖ CRC-32C (4) ‖ 2
 //
-// The anchor is stored in bbolt. Records numbered below the anchor are obsolete and may be
-// overwritten. The id is random and never leaves the node, so a client cannot craft data that looks
-// like a record.
+// The anchor is stored in bbolt, and gives the number of the first record that is still needed.
+// Records with lower numbers may be overwritten. The id is random and never leaves the node, so a
+// client cannot craft data that looks like a record.
 const (
 	block        = 4096
 	journalMagic = "hizo journal 1\n"
@@ -130,8 +130,8 @@ type record struct {
 	entries []byte // encoded entries; nil if the record is torn or corrupt
 }
 
-// findRecords returns the records at or after the anchor, ordered by number. It scans every block,
-// so corruption does not hide later records.
+// findRecords returns the journal records whose number is at least a.next, ordered by number. It
+// scans every block, so a corrupt record does not hide later records.
 func findRecords(file []byte, a anchor) (found []record) {
 	for at := block; at+recordHead <= len(file); at += block {
 		head, rest := file[at:at+recordHead], file[at+recordHead:]
@@ -150,9 +150,9 @@ func findRecords(file []byte, a anchor) (found []record) {
 	return found
 }
 
-// replay returns the entries of a journal, and the number that follows its last complete record. A
-// record is written only after the previous one was synced. So only the last record can be torn,
-// and an error in any other is corruption.
+// replay returns the entries of a journal, and the record number that follows its last complete
+// record. A record is written only after the previous record was synced. So a crash can leave only
+// the last record incomplete, and damage to any earlier record is reported as corruption.
 func replay(file []byte, a anchor) (entries []*raft.Log, next uint64, err error) {
 	if len(file) != a.size {
 		return nil, 0, fmt.Errorf("the file has %d of %d bytes", len(file), a.size)

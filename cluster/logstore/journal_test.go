@@ -254,8 +254,9 @@ func TestUnalignedWrite(t *testing.T) {
 	assertLog(t, crashed(t, s), 1, 2, "1:1 2:1")
 }
 
-// goldenAnchor is the anchor for testdata/v1.journal. The file contains records 8, 6 and 7, in this
-// order. Record 6 has already been moved to bbolt.
+// goldenAnchor is the anchor for testdata/v1.journal: the value in bbolt that marks where replay
+// starts. The file contains records 8, 6 and 7, in this order. Record 6 has already been moved to
+// bbolt.
 const goldenAnchor = "0123456789abcdef\x00\x00\x00\x00\x00\x00\x40\x00\x00\x00\x00\x00\x00\x00\x00\x07\x5a\x01\x3e\xab\x02"
 
 func TestGoldenJournal(t *testing.T) {
@@ -282,8 +283,8 @@ func TestGoldenJournal(t *testing.T) {
 	}
 }
 
-// However part of a journal is overwritten, replay returns a prefix of the original entries or an
-// error. Any input that decodes as entries must re-encode to the same bytes.
+// After any part of a journal has been overwritten, replay returns either a prefix of the original
+// entries or an error. Any input that decodes as entries must re-encode to the same bytes.
 func FuzzJournal(f *testing.F) {
 	whole, err := os.ReadFile("testdata/v1.journal")
 	a, errAnchor := decodeAnchor([]byte(goldenAnchor))
@@ -309,8 +310,8 @@ func FuzzJournal(f *testing.F) {
 	})
 }
 
-// Prepare reserves space only if the append needs no write to bbolt, and fails while the disk is
-// full.
+// Prepare reports that space is reserved only if the entries fit in the journal, without a write to
+// bbolt. It fails while the disk is full.
 func TestPrepare(t *testing.T) {
 	var room error
 	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})

@@ -99,8 +99,9 @@ func readAll(t *testing.T, s *Store) (log []*raft.Log) {
 }
 
 // A power failure during a call leaves the log in its state from either before or after the call.
-// Once the call has returned, the change is durable. The test sometimes continues from a crash
-// image, so that it also interrupts Open and overwrites torn records.
+// Once the call has returned, the change is durable. The test sometimes continues from the disk
+// image of a crash, so that it also covers a power failure during Open, and writes over torn
+// records.
 func TestPowerCutAtEveryWrite(t *testing.T) {
 	for seed := range uint64(*cutSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -386,11 +386,11 @@ func TestRemovedNodeIsCutOff(t *testing.T) {
 	// cannot reopen its streams.
 	for _, n := range []*node{l, stays} {
 		if c, err := gone.mux.Raft().Dial(raft.ServerAddress(n.id), 10*time.Second); !errors.Is(err,
-			transport.ErrRefused) {
+			transport.ErrRejected) {
 			if c != nil {
 				_ = c.Close()
 			}
-			t.Errorf("the removed node dials %s: %v, want ErrRefused", n.id, err)
+			t.Errorf("the removed node dials %s: %v, want ErrRejected", n.id, err)
 		}
 		if _, err := n.mux.Raft().Dial(raft.ServerAddress(gone.id), 10*time.Second); !errors.Is(err,
 			transport.ErrNotMember) {

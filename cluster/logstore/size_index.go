@@ -18,7 +18,7 @@ func sizeOf(e *raft.Log) int64 {
 // Indexes may have gaps.
 type sizeIndex struct {
 	list   []sizeEntry // entries sorted by log index
-	origin int64       // cumulative size before the first entry
+	origin int64       // value of the running byte total (see sizeEntry.end) before the first entry
 }
 
 type sizeEntry struct {
@@ -38,7 +38,7 @@ func (m *sizeIndex) end() int64 {
 	return m.list[len(m.list)-1].end
 }
 
-// at returns the position of the first entry whose index is at least index.
+// at returns the position in m.list of the first entry with the given log index or a higher index.
 func (m *sizeIndex) at(index uint64) int {
 	return sort.Search(len(m.list), func(i int) bool { return m.list[i].index >= index })
 }
@@ -68,7 +68,8 @@ func (m *sizeIndex) drop(from, to uint64) {
 	m.list = slices.Delete(m.list, i, j)
 }
 
-// chunk returns the indexes of the first and the last of the next n entries between min and max.
+// chunk selects the first n entries whose indexes are in [min, max], and returns the first and the
+// last index among them. It returns false if the range has no entries.
 func (m *sizeIndex) chunk(min, max uint64, n int) (from, to uint64, ok bool) {
 	i, j := m.at(min), m.at(max+1)
 	if i >= j {

@@ -6,21 +6,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The log may conflict with the newest snapshot, which is at index S and term T.
+// This file handles a log that conflicts with the newest snapshot. Below, S and T are the index and
+// the term of the last entry that the snapshot covers.
 //
-// They match if the log's entry at S has term T. The log is then left as it is. Compaction never
-// deletes the entry at S, because raft needs the term at S from a follower whose log continues
-// after S (raft issue 697).
+// The log matches the snapshot if its entry at S has term T. A matching log is left as it is.
+// Compaction never deletes the entry at S, because a follower reads that entry's term to check the
+// entries that follow it (raft issue 697).
 //
-// They conflict if that entry is missing or has another term. This happens after InstallSnapshot
-// over a shorter or divergent log, and after raft.Restore. All entries up to S are then invalid.
-// GetLog hides them immediately, and the next write deletes them. Raft would keep them, and a later
-// leader could send them to a follower with the same divergent log.
+// The log conflicts with the snapshot if the entry at S is missing or has another term. This
+// happens after InstallSnapshot over a shorter or divergent log, and after raft.Restore. All
+// entries up to S are then invalid. GetLog hides them immediately, and the next write deletes them.
+// hashicorp/raft on its own would keep them. If this node later became leader, it could then send
+// them to a follower with the same divergent log.
 //
-// For S, GetLog then returns an empty placeholder entry, which satisfies the follower's own
-// consistency check. A leader cannot replicate the placeholder: before raft sends entry S, it reads
-// entry S-1, which is hidden for as long as the placeholder exists, so raft sends the snapshot
-// instead. Index 1 has no predecessor, so GetLog returns no placeholder for it.
+// After a conflict, GetLog returns an empty placeholder entry for index S, so that this node's
+// consistency check as a follower succeeds. A leader never replicates the placeholder. Before raft
+// sends entry S, it reads entry S-1. That entry is hidden, so raft sends the snapshot instead. If S
+// is 1 there is no earlier entry to hide, so GetLog returns no placeholder for index 1.
 
 // snapshotCheck caches whether the log matches a snapshot.
 type snapshotCheck struct {
@@ -29,8 +31,9 @@ type snapshotCheck struct {
 	purged      bool // whether the invalid entries have been deleted
 }
 
-// matchesSnapshot compares the log with a snapshot, once per snapshot. The cached result stays
-// valid: no entry up to S is appended later, and a matching entry at S is never deleted.
+// matchesSnapshot reports whether the log has an entry with the snapshot's index and term. It
+// caches the result per snapshot. The result cannot change, because no entry up to that index is
+// appended later, and a matching entry is never deleted.
 func (s *Store) matchesSnapshot(index, term uint64) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

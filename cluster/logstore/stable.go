@@ -10,7 +10,8 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// Keys in the stable store. All but the last are defined by raft (raft.go).
+// Keys in the stable store. hashicorp/raft defines the first three (raft.go). keyLastVote is
+// specific to this package.
 var (
 	keyCurrentTerm  = []byte("CurrentTerm")
 	keyLastVoteTerm = []byte("LastVoteTerm")
@@ -20,10 +21,10 @@ var (
 
 const voteFormat = 1
 
-// voteBuffer holds the term of a vote until its candidate arrives. Raft stores a vote as two
-// values, first the term, then the candidate. A crash between the two writes would pair the new
-// term with the old candidate, and the node could vote twice in that term (raft issue 661). So both
-// are written as one value:
+// voteBuffer holds the term of a vote in memory until Raft also stores the vote's candidate. Raft
+// writes these as two separate values, first the term and then the candidate. A crash between the
+// two writes would pair the new term with the old candidate, and the node could vote twice in that
+// term (raft issue 661). So the store writes both as one value:
 //
 //	LastVote -> format (1 byte) ‖ term (8 bytes, big endian) ‖ candidate
 //
@@ -38,8 +39,9 @@ type voteBuffer struct {
 var errVoteOrder = errors.New("the candidate of a vote was stored before its term")
 
 // Set stores a value durably. If the current term cannot be written, Set exits the process with a
-// message about the disk. Raft would panic instead (raft.go, setCurrentTerm), with a stack trace
-// that does not point to the disk. A failed write of a vote is returned, because raft handles it.
+// message about the disk. Raft would otherwise panic (raft.go, setCurrentTerm), with a stack trace
+// that does not point to the disk. If a vote cannot be written, Set returns the error, because raft
+// handles that case.
 func (s *Store) Set(key, value []byte) error {
 	switch string(key) {
 	case string(keyLastVoteTerm):

@@ -8,12 +8,13 @@
 //	               "LastVote"    -> format, term, candidate, checksum (stable.go)
 //	               "Journal"     -> the anchor of the journal (journal_format.go)
 //
-// The newest entries are in a second file, until they are moved to the database (journal.go).
+// The newest entries are kept in a separate journal file until they are moved to the database
+// (journal.go).
 //
 // Crash safety: each write is one bbolt transaction or one journal record, so it is atomic. A
-// prefix of the log is deleted front to back in several transactions, so a crash leaves a shorter
-// prefix, never a hole. A suffix is deleted in one transaction, because half of a divergent tail
-// would look like a valid log.
+// prefix of the log is deleted front to back in several transactions, so a crash leaves part of the
+// prefix, but never a hole. A conflicting suffix is deleted in one transaction, because a partly
+// deleted suffix would look like a valid log.
 //
 // StoreLogs and DeleteRange document the state after a failed write. A write that exceeds its
 // deadline exits the process (see guard).
@@ -43,7 +44,8 @@ type Config struct {
 	LockTimeout   time.Duration // maximum wait for a file that another process has locked; default 1 s
 	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
-	// returns an error if the disk lacks space for commands of this size; nil disables the check
+	// Room returns an error if the disk lacks space to append this many bytes of commands. If Room
+	// is nil, disk space is not checked.
 	Room    func(bytes int) error
 	Metrics prometheus.Registerer // metrics registry; nil disables metrics
 
@@ -73,8 +75,8 @@ type Store struct {
 	cfg      Config
 	log      *slog.Logger
 	file     backend        // uncached backend, with checksums
-	cache    *raft.LogCache // entry cache in front of the file field
-	journal  *journal       // write-ahead journal underneath the file field
+	cache    *raft.LogCache // cache of recent entries, layered on top of Store.file
+	journal  *journal       // write-ahead journal through which Store.file writes
 	vote     voteBuffer
 	deadline time.Duration
 
@@ -154,14 +156,14 @@ func (s *Store) FirstIndex() (uint64, error) { return s.cache.FirstIndex() }
 // LastIndex returns the last index in the log, or 0 if the log is empty.
 func (s *Store) LastIndex() (uint64, error) { return s.cache.LastIndex() }
 
-// GetLog reads one entry. If the log conflicts with the newest snapshot, which is at index S, the
-// snapshot wins: at S GetLog returns an empty entry with the snapshot's term, and below S it
-// returns raft.ErrLogNotFound.
+// GetLog reads one entry. If the log conflicts with the newest snapshot, the snapshot takes
+// precedence. At the snapshot's last index S, GetLog then returns an empty entry with the
+// snapshot's term. Below S, it returns raft.ErrLogNotFound.
 //
-// Otherwise a follower could be stuck forever (raft issue 697). After installing a snapshot, raft
-// keeps the divergent log and reads the term at S from it. With the wrong term, the follower
-// rejects all further entries, and the leader sends the snapshot again. snapshot.go explains why a
-// leader never replicates the empty entry.
+// Without this rule, a follower could be stuck forever (raft issue 697). After installing a
+// snapshot, raft keeps the divergent log and reads the term at S from that log. With the wrong
+// term, the follower rejects all further entries, and the leader sends the snapshot again.
+// snapshot.go explains why a leader never replicates the empty entry.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := s.cfg.Snapshot(); at != 0 && index <= at {
 		agrees, err := s.matchesSnapshot(at, term)
@@ -184,10 +186,11 @@ func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log
 
 // StoreLogs appends entries. An error means that nothing was appended.
 //
-// A failed write may still have persisted its entries, so StoreLogs deletes them. Raft continues as
-// if they did not exist, and would write entries of a newer term before them. After a restart, the
-// log would end in an older term than the node has acknowledged, which breaks elections. If the
-// entries cannot be deleted, the process exits, and the next start reads what is really on disk.
+// A failed write may still have persisted its entries, so StoreLogs deletes them. Otherwise Raft,
+// which assumes that they do not exist, could write entries of a newer term at lower indexes. After
+// a restart, the leftover entries would make the log end in an older term than the node has
+// acknowledged, which breaks elections. If the entries cannot be deleted, the process exits, and
+// the next start reads what is really on disk.
 func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
@@ -232,8 +235,9 @@ func (s *Store) StorePrepared(entries []*raft.Log) error {
 	})
 }
 
-// checkDiskSpace rejects commands while the disk is full. It accepts the first entries of a term,
-// which are small: without them a new leader could neither confirm its leadership nor transfer it.
+// checkDiskSpace rejects command entries while the disk is full. It still accepts Raft's internal
+// entries, which are small. A new leader must append such entries before it can confirm or transfer
+// its leadership.
 func (s *Store) checkDiskSpace(entries []*raft.Log) error {
 	if s.cfg.Room == nil {
 		return nil
@@ -264,10 +268,13 @@ func (s *Store) undoAppend(index uint64) error {
 	return s.cache.DeleteRange(index, last)
 }
 
-// DeleteRange deletes the entries in [min, max]. A prefix of the log is deleted front to back in
-// chunks, so that appends can interleave, and the entry at the newest snapshot's index is kept
-// (snapshot.go). A divergent tail is deleted in one transaction. A tail is a range that starts
-// after the newest snapshot and extends to the end of the log.
+// DeleteRange deletes the entries in [min, max]. There are two cases.
+//
+// A range that starts after the newest snapshot and extends to the end of the log holds conflicting
+// entries, and is deleted in one transaction.
+//
+// A prefix of the log is deleted front to back in chunks, so that appends can run in between. The
+// entry at the newest snapshot's index is kept (see snapshot.go).
 func (s *Store) DeleteRange(min, max uint64) error {
 	if min > max {
 		return nil
@@ -308,8 +315,9 @@ func (s *Store) deleteChunks(min, max uint64) error {
 	}
 }
 
-// deleteTail returns an error only if the tail is still there, because raft then keeps the old last
-// index.
+// deleteTail deletes the entries in [min, max] at the end of the log. If the deletion reports an
+// error but the entries are gone, it returns nil, because raft takes any error to mean that the
+// entries still exist.
 func (s *Store) deleteTail(min, max uint64) error {
 	return s.guard("cut the tail of", func() error {
 		if err := s.cache.DeleteRange(min, max); err != nil {

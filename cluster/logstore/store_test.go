@@ -166,8 +166,8 @@ func assertVote(t *testing.T, s *Store, term uint64, candidate string) {
 	}
 }
 
-// Raft writes a vote in two steps. A crash in between leaves the old term and the old candidate,
-// and never the new term with the old candidate.
+// Raft stores a vote in two steps, first the term and then the candidate. A crash in between must
+// leave the old term with the old candidate, never the new term with the old candidate.
 func TestVoteSurvivesCrashBetweenItsParts(t *testing.T) {
 	p := path(t)
 	s := open(t, p, Config{})
@@ -253,9 +253,9 @@ func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 	}
 }
 
-// A leader reads entry S-1 before it sends entry S, where S is the snapshot's index. Whenever
-// GetLog returns an empty placeholder for S, entry S-1 must be unreadable. Otherwise the leader
-// would send the placeholder to its followers instead of the snapshot.
+// Let S be the snapshot's index. A leader reads entry S-1 before it sends entry S, and sends the
+// snapshot if that read fails. So whenever GetLog returns an empty placeholder for S, entry S-1
+// must be unreadable. Otherwise the leader would send the placeholder to its followers.
 func TestPlaceholderIsNeverReachableFromItsPredecessor(t *testing.T) {
 	var newest snap
 	s := open(t, path(t), Config{Snapshot: newest.newest})

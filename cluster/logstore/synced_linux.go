@@ -16,13 +16,15 @@ func openSynced(path string) (syncedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	// best effort: not every file system supports O_DIRECT, and O_DSYNC alone is just as safe
+	// Ignore an error, because not every file system supports O_DIRECT. Writes are still durable
+	// with O_DSYNC alone.
 	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT)
 	return directFile{f}, nil
 }
 
-// WriteAt falls back to buffered I/O if the file system requires another alignment (open(2),
-// O_DIRECT). F_SETFL leaves O_DSYNC on.
+// WriteAt writes with direct I/O. If the file system rejects the alignment of the write (see
+// O_DIRECT in open(2)), WriteAt turns direct I/O off and tries again. O_DSYNC stays on, because
+// F_SETFL does not change it.
 func (f directFile) WriteAt(b []byte, at int64) (int, error) {
 	n, err := f.File.WriteAt(b, at)
 	if !errors.Is(err, unix.EINVAL) {

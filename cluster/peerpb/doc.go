@@ -1,3 +1,3 @@
-// Package peerpb holds the messages and services of the calls between nodes. `make generate` makes
-// it from peer.proto.
+// Package peerpb holds the messages and services of the RPCs between nodes. `make generate`
+// generates it from peer.proto.
 package peerpb

@@ -9,13 +9,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Pending completes a recovery on the running node, by committing its records.
+// Pending completes a recovery from a lost quorum once the node runs again, by committing the
+// recovery's records to the Raft log.
 type Pending struct {
 	replica *replica.Replica
 	file    replica.SealedFile[progress]
 }
 
-// OpenPending reads the recovery file of a starting node, which usually has none. It returns
+// OpenPending is called at startup, and reads the node's recovery file if there is one. It returns
 // ErrUnfinished if a recovery was interrupted before Raft's configuration was rewritten.
 func OpenPending(r *replica.Replica) (*Pending, error) {
 	p := &Pending{replica: r, file: progressFile(r)}
@@ -45,8 +46,9 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		if err != nil {
 			return err
 		}
-		// Bypass the queue, because this node is still sealed. The entry keeps the last cluster
-		// time: only the voters can authorize a time jump, and this record determines who they are.
+		// Bypass the proposer's queue, because this node is still sealed. Give the entry the last
+		// cluster time instead of the current time. A jump in cluster time needs the voters'
+		// approval, but the new set of voters is established only when this record commits.
 		result, err := p.replica.Proposer.ProposeDirect(ctx, encoded, p.replica.Store.Time())
 		if err == nil && result.Code != settled {
 			err = replica.ResultError(result)
@@ -54,11 +56,12 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		return err
 	}
 	const first, maxWait = 200 * time.Millisecond, 30 * time.Second
-	for wait := first; ; wait = min(2*wait, maxWait) { // back off, because each rejection adds an audit record
+	// back off, because each rejected proposal adds an audit record
+	for wait := first; ; wait = min(2*wait, maxWait) {
 		err := step(&record, fsm.CodeExists, fsm.Audit{
 			Action: fsm.ActionRecover, Resource: "cluster", Decision: fsm.Allowed,
 		})
-		for _, id := range record.GivenUp {
+		for _, id := range record.Abandoned {
 			if err == nil {
 				err = step(&fsm.MemberRemove{ID: id}, fsm.CodeNotFound,
 					fsm.Audit{Action: fsm.ActionRemove, Resource: "node/" + id, Decision: fsm.Allowed})
@@ -68,8 +71,8 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 			err = p.file.Remove()
 		}
 		if err == nil {
-			p.replica.Log.Warn("the recovery from a lost quorum is in the audit log; operators have to unseal the cluster",
-				"last_index", record.LastIndex, "last_term", record.LastTerm, "gave_up", record.GivenUp, "survivors",
+			p.replica.Log.Warn("the recovery from a lost quorum is in the audit log; key holders have to unseal the cluster",
+				"last_index", record.LastIndex, "last_term", record.LastTerm, "abandoned", record.Abandoned, "survivors",
 				record.Survivors, "by", record.By)
 			return
 		}

@@ -43,12 +43,13 @@ import (
 //     the only voter, and deletes the log.
 //  4. Record: when the node starts, its first record states who recovered the cluster, when and
 //     why, and names the lost nodes (Pending.Commit). The next records remove those nodes.
-//     Operators then unseal the node, the other survivors become voters again, and the root key is
+//     Key holders then unseal the node, the other survivors become voters again, and the root key
+// is
 //     rotated, as after any removal.
 //
-// The file "recovery" tracks progress. It says "begun" during the rewrite: after a crash the node
-// refuses to start until the operator confirms the command again. It says "done" from the end of
-// the rewrite until the first record is committed.
+// The file "recovery" tracks progress. Its stage is "begun" during the rewrite. If the command
+// crashes in that stage, the node does not start until the operator confirms the command again. The
+// stage is "done" from the end of the rewrite until the first record is committed.
 
 // Errors of a recovery.
 var (
@@ -66,11 +67,11 @@ var (
 	// ErrReport means that the input is not a valid recovery report from another member.
 	ErrReport = errors.New("not a report of hizod recover on another member of this cluster")
 	// ErrPlan rejects a recovery request that is incomplete or invalid.
-	ErrPlan = errors.New("recovery refused, nothing was changed")
+	ErrPlan = errors.New("recovery rejected, nothing was changed")
 )
 
-// maxReportAge is the maximum age of another survivor's report, by this node's clock. If that node
-// has run since, its log may be longer than reported.
+// maxReportAge is the maximum age of another survivor's report, by this node's clock. An older
+// report may be out of date, because that node may have run again and extended its log.
 const maxReportAge = time.Hour
 
 const (
@@ -90,7 +91,7 @@ func progressFile(r *replica.Replica) replica.SealedFile[progress] {
 
 // Offline is the data directory of a stopped node, opened by hizod recover.
 type Offline struct {
-	replica *replica.Replica // opened storage; nil after Close
+	replica *replica.Replica // the node's open storage; nil after Close
 	file    replica.SealedFile[progress]
 
 	// State is what OpenOffline found on the disk.
@@ -260,8 +261,9 @@ func parseReport(text string) (r report, err error) {
 // Request is an operator's request for a recovery.
 type Request struct {
 	Reports []string // the reports of all other survivors
-	GiveUp  []string // the IDs of all other members, which are permanently lost
-	By      string   // the operator's name
+	// IDs of the members that are permanently lost; must list every member that did not survive
+	Abandon []string
+	By      string // the operator's name
 	Reason  string
 	Now     time.Time
 }
@@ -269,21 +271,21 @@ type Request struct {
 // Plan is a validated Request.
 type Plan struct {
 	record fsm.Recovered
-	// Code is the confirmation code. It is derived from this node's ID, the end of its log, and the
-	// lost nodes.
+	// Code is the confirmation code that the operator must enter. It is derived from this node's
+	// ID, the position of its last log entry, and the lost nodes.
 	Code      string
 	Survivors []Survivor
 	Lost      []fsm.Member // the nodes to be removed
 }
 
-// Survivor is another remaining node.
+// Survivor describes a member, other than this node, that was not lost.
 type Survivor struct {
 	ID                  string
 	LastIndex, LastTerm uint64
 	At                  time.Time // time at which the survivor's report was created
 }
 
-// Plan checks a request. It changes nothing.
+// Plan validates a recovery request and returns the resulting plan. It changes nothing.
 func (o *Offline) Plan(req Request) (*Plan, error) {
 	f := o.State
 	if f.Done {
@@ -327,7 +329,7 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 		p.Survivors = append(p.Survivors, Survivor{r.Node, r.LastIndex, r.LastTerm, time.UnixMilli(r.At)})
 		p.record.Survivors = append(p.record.Survivors, r.Node)
 	}
-	for _, id := range req.GiveUp {
+	for _, id := range req.Abandon {
 		m, known := members[id]
 		switch {
 		case !known:
@@ -337,11 +339,11 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 		}
 		settled[id] = true
 		p.Lost = append(p.Lost, m)
-		p.record.GivenUp = append(p.record.GivenUp, id)
+		p.record.Abandoned = append(p.record.Abandoned, id)
 	}
 	left := 0
 	for _, id := range f.Voters {
-		if settled[id] && !slices.Contains(req.GiveUp, id) {
+		if settled[id] && !slices.Contains(req.Abandon, id) {
 			left++
 		}
 	}
@@ -359,7 +361,7 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 	switch {
 	case len(open) > 0:
 		return no("the request does not name %s: give each of them up, or pass its report (run hizod recover --config FILE there)", strings.Join(open, ", "))
-	case left > len(f.Voters)/2: // checked even if this node is a non-voter, because the voters could continue without it
+	case left > len(f.Voters)/2: // a majority of the voters survives, so the cluster needs no recovery
 		return nil, ErrQuorumIntact
 	case len(p.Lost) == 0:
 		return no("the request gives no node up")
@@ -369,14 +371,14 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 		return no("your name and the reason may have at most 200 bytes each")
 	}
 	slices.Sort(p.record.Survivors)
-	slices.Sort(p.record.GivenUp)
+	slices.Sort(p.record.Abandoned)
 	p.Code = planCode(f.Cluster, p.record)
 	return p, nil
 }
 
 func planCode(cluster [16]byte, r fsm.Recovered) string {
 	sum := sha256.Sum256(aad.Tuple("hizo/recover/plan/v1", cluster[:], []byte(r.Node),
-		[]byte(strings.Join(r.GivenUp, ",")),
+		[]byte(strings.Join(r.Abandoned, ",")),
 		binary.BigEndian.AppendUint64(nil, r.LastIndex), binary.BigEndian.AppendUint64(nil, r.LastTerm)))
 	return hex.EncodeToString(sum[:4])
 }
@@ -387,7 +389,7 @@ func (o *Offline) Unfinished() *Plan {
 		return nil
 	}
 	p := &Plan{record: *o.State.Begun, Code: planCode(o.State.Cluster, *o.State.Begun)}
-	for _, id := range p.record.GivenUp {
+	for _, id := range p.record.Abandoned {
 		lost := fsm.Member{ID: id}
 		for _, m := range o.State.Members {
 			if m.ID == id {
@@ -407,7 +409,7 @@ func (o *Offline) Apply(ctx context.Context, p *Plan, now time.Time) error {
 	return o.Finish(ctx, p.Code)
 }
 
-// Begin records that the recovery has begun. From then on it cannot be undone.
+// Begin records on disk that the recovery has begun. From then on the recovery cannot be undone.
 func (o *Offline) Begin(ctx context.Context, p *Plan, now time.Time) error {
 	record := p.record
 	rand.Read(record.ID[:])

@@ -32,10 +32,10 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// A restore creates the data directory of a new, stopped node. It writes all files below restore/,
-// and then moves them into the data directory, raft.db last. While restore/raft.db exists, the node
-// refuses to start, and another restore starts over. So after a crash the node is uninitialized,
-// reports an interrupted restore, or is fully restored.
+// restoreDir is the staging directory of a restore, inside the data directory. A restore writes all
+// files there, and then moves them into the data directory, raft.db last. If restore/raft.db still
+// exists, the restore was interrupted: the node does not start, and the next restore starts from
+// scratch. So a node never starts with a partial restore.
 
 const restoreDir = "restore"
 
@@ -61,21 +61,29 @@ type Head struct {
 type RestoreRequest struct {
 	Open   func() (io.ReadCloser, error) // opens the backup file for reading from the start
 	Digest [32]byte
-	Seed   secret.Bytes // secret combined from the operator shares (Deal.Combine); the caller wipes it
-	Shares []int        // numbers of the operator shares used, for the audit record
+	// secret reconstructed from the key holders' Shamir shares (Deal.Combine); the caller wipes it
+	Seed   secret.Bytes
+	Shares []int // numbers of the Shamir shares that were used; written to the audit record
 
-	Checkpoint *Head  // latest checkpoint stored outside the cluster, or nil
-	Waiver     string // audited reason for a missing checkpoint or for accepting lost records
+	Checkpoint *Head // latest checkpoint stored outside the cluster, or nil
+	// the operator's reason for restoring without a checkpoint, or despite lost audit records;
+	// audited
+	Waiver string
 
-	ConfirmedTime time.Time // time that the operator read from another clock; may be zero (CheckRestoreTime)
+	// current time according to an independent clock, entered by the operator; may be zero (see
+	// CheckRestoreTime)
+	ConfirmedTime time.Time
 }
 
 // Restored is the result of a restore.
 type Restored struct {
-	Record  uint64   // number of the restore's audit record; all records before it come from the backup
+	// sequence number of the restore's audit record; all earlier records come from the backup
+	Record  uint64
 	Leaf    []byte   // Merkle leaf of the restore's audit record
 	Earlier [][]byte // Merkle leaves of the audit records of earlier restores
-	Lost    uint64   // how many audit records are known to be lost; there may be more after the newest checkpoint
+	// number of audit records known to be lost; records written after the newest checkpoint are not
+	// counted
+	Lost uint64
 }
 
 // maxWaiver is the maximum length of RestoreRequest.Waiver, in bytes.
@@ -104,8 +112,9 @@ func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Resto
 	}
 	dir := filepath.Join(cfg.DataDir, restoreDir)
 	if errors.Is(FinishRestore(cfg.DataDir), ErrInterrupted) {
-		// Delete the files that were already moved before deleting restore/. Otherwise a crash
-		// would leave them looking like a node's data.
+		// Clean up after an interrupted restore. First delete the files that it moved into the data
+		// directory, and only then restore/. In the opposite order, a crash would leave files that
+		// look like a node's valid data.
 		if err := removeParts(cfg.DataDir); err != nil {
 			return Restored{}, err
 		}
@@ -172,7 +181,8 @@ func (r *restorer) run(ctx context.Context) (err error) {
 	return r.writeRaftFiles()
 }
 
-// loadBackup decrypts the backup into the state, and returns the proof at its end.
+// loadBackup decrypts the backup and loads it into the state store. It returns the integrity proof
+// at the end of the backup file.
 func (r *restorer) loadBackup(ctx context.Context) (p backup.Proof, err error) {
 	file, err := r.req.Open()
 	if err != nil {
@@ -184,11 +194,11 @@ func (r *restorer) loadBackup(ctx context.Context) (p backup.Proof, err error) {
 		return p, err
 	}
 	r.header = in.Header()
-	operators, err := keyring.OperatorKey(r.req.Seed)
+	keyHolders, err := keyring.KeyHolderKey(r.req.Seed)
 	if err != nil {
 		return p, err
 	}
-	state, err := in.Body(operators)
+	state, err := in.Body(keyHolders)
 	if err != nil {
 		return p, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
@@ -205,8 +215,8 @@ func (r *restorer) loadBackup(ctx context.Context) (p backup.Proof, err error) {
 	return p, err
 }
 
-// checkState compares the state with the header, which the members have signed, and with the
-// configuration of this node.
+// checkState checks that the restored state matches both the backup's signed header and this node's
+// configuration.
 func (r *restorer) checkState() (fsm.Cluster, error) {
 	cl, ok := r.store.Cluster()
 	no := func(format string, args ...any) (fsm.Cluster, error) {
@@ -237,11 +247,11 @@ func (r *restorer) checkState() (fsm.Cluster, error) {
 // openRoot decrypts the root key and uses it to verify the backup's MAC, which only the cluster can
 // compute.
 func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error) {
-	deal, err := keys.OperatorDeal(cl)
+	deal, err := keys.KeyHolderDeal(cl)
 	if err != nil {
 		return keyring.Root{}, err
 	}
-	root, err := keyring.OpenForOperators(r.req.Seed, cl.OperatorRoot, keyring.Context{
+	root, err := keyring.OpenForKeyHolders(r.req.Seed, cl.KeyHolderRoot, keyring.Context{
 		Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID,
 	})
 	if err != nil {
@@ -258,7 +268,8 @@ func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error
 	return root, nil
 }
 
-// checkHead compares the audit log with the external checkpoint.
+// checkHead compares the restored audit log with the checkpoint that was stored outside the
+// cluster.
 func (r *restorer) checkHead() (err error) {
 	size, head := r.store.AuditSize(), r.req.Checkpoint
 	if r.result.Lost, err = CheckRollback(size, head, r.req.Waiver); err != nil || head == nil || head.Size > size {
@@ -275,9 +286,9 @@ func (r *restorer) checkHead() (err error) {
 	return err
 }
 
-// CheckRollback returns how many audit records are covered by the external checkpoint but missing
-// from a backup. Unless the operator gave a waiver, it returns an error if records are missing or
-// if there is no checkpoint.
+// CheckRollback returns how many audit records a restore would lose: those that the externally
+// stored checkpoint covers but the backup lacks. If records would be lost, or if there is no
+// checkpoint, it returns an error unless the operator gave a reason in the waiver argument.
 func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":
@@ -347,14 +358,14 @@ func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *ke
 	return err
 }
 
-// auditDetail describes the restore in its audit record: the operators, the checkpoint and the
-// waiver.
+// auditDetail returns the detail text of the restore's audit record. It lists the key holders, the
+// checkpoint and the operator's waiver.
 func (r *restorer) auditDetail() string {
 	var who []string
 	for _, i := range r.req.Shares {
 		who = append(who, strconv.Itoa(i))
 	}
-	text := "operators=" + strings.Join(who, ",")
+	text := "key-holders=" + strings.Join(who, ",")
 	if h := r.req.Checkpoint; h != nil {
 		text += fmt.Sprintf(" checkpoint=%d lost=%d", h.Size, r.result.Lost)
 	}
@@ -396,7 +407,7 @@ func (r *restorer) writeRaftFiles() error {
 	if err != nil {
 		return err
 	}
-	// The next term must be higher than that of the snapshot.
+	// Start at the snapshot's term, so that the first election uses a higher one.
 	return errors.Join(logs.SetUint64([]byte("CurrentTerm"), at.Term), logs.Close())
 }
 
@@ -485,7 +496,8 @@ func CheckRestorable(dataDir string) error {
 	return nil
 }
 
-// hasClusterData reports whether a directory contains more than an uninitialized server writes.
+// hasClusterData reports whether a directory holds cluster data, and not just the files that a
+// server creates before it is initialized.
 func hasClusterData(dir, name string) (bool, error) {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return false, nil

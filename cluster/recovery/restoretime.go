@@ -7,15 +7,17 @@ import (
 )
 
 // During a restore, one machine's clock determines cluster time, because there are no other members
-// to compare with. Cluster time never goes back. If the clock is days ahead, all tokens and leases
-// expire; if it is behind, nothing expires until it catches up. So the clock is checked against two
-// times known to be in the past: the backup's and the external checkpoint's.
+// to compare with. Cluster time never goes back. A clock that is days ahead would expire all tokens
+// and leases. With a clock that is behind, nothing would expire until the clock catches up. So the
+// clock is checked against the newest time known to be in the past: that of the backup or of the
+// externally stored checkpoint.
 
 const (
-	// maxClockAhead is how far the clock may be ahead of the newest known time.
+	// maxClockAhead is how far the clock may be ahead of the backup or the checkpoint, whichever is
+	// newer.
 	maxClockAhead = 48 * time.Hour
-	// maxClockBehind is how far the clock may be behind the newest known time, to allow for clock
-	// skew.
+	// maxClockBehind is how far the clock may be behind the backup or the checkpoint, whichever is
+	// newer. It allows for clock skew.
 	maxClockBehind = time.Minute
 	// confirmedTimeTolerance is the maximum difference between this machine's clock and the time
 	// that the operator read from another clock.
@@ -29,14 +31,14 @@ var ErrRestoreTime = errors.New("the backup was not restored, and nothing was ch
 type RestoreTime struct {
 	Backup time.Time     // cluster time in the backup
 	Clock  time.Time     // time on this machine's clock
-	Age    time.Duration // age of the backup by this machine's clock; negative if the backup is newer
+	Age    time.Duration // Clock minus Backup; negative if this machine's clock is behind the backup
 	Begins time.Time     // new cluster time: the later of Backup and Clock
 }
 
 // CheckRestoreTime checks this machine's clock against the backup's cluster time (Unix
-// milliseconds) and against the external checkpoint, which may be nil. The confirmed argument is
-// the time that the operator read from another clock, or zero. If the two clocks agree, this
-// machine's clock is accepted. The error wraps ErrRestoreTime.
+// milliseconds) and against the externally stored checkpoint, which may be nil. The `confirmed`
+// argument is the time that the operator read from another clock, or zero. If it is set, this
+// machine's clock only has to agree with it. The error wraps ErrRestoreTime.
 func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.Time) (RestoreTime, error) {
 	t := RestoreTime{
 		Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock,

@@ -12,9 +12,10 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins returns the admin secrets that other rotations and lease roles use for this attempt's
-// servers. Each secret maps to a description of one rotation or role that uses it. The attempt's
-// own admin secret is omitted, because the target checks it.
+// otherAdmins finds the other rotations and lease roles that use the same servers as this attempt,
+// and returns the secrets that hold their administrator credentials. The map goes from each
+// secret's name to a description of a rotation or role that uses it. The attempt's own admin secret
+// is omitted, because the target checks that one itself.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
@@ -42,9 +43,9 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 	return admins
 }
 
-// checkNotAdmin rejects an attempt that would change an account whose credentials the cluster reads
-// from another secret. Account names are part of the secret values, so each comparison is an
-// audited read.
+// checkNotAdmin rejects an attempt that would change the password of an account that another
+// rotation or lease role uses as its administrator. The account name is inside the admin secret's
+// value, so each comparison reads that secret and adds an audit record.
 func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {

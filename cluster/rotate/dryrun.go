@@ -22,14 +22,15 @@ const (
 	gapRecords = 4
 )
 
-// requestRunner returns a runner for a client's request, outside of the leader task.
+// requestRunner returns a runner for serving one client request, such as a dry run. It is separate
+// from the leader's long-running runner.
 func (e *Engine) requestRunner(n cluster.Leader) *runner {
 	return &runner{Engine: e, Term: cluster.NewTerm(n, 0, time.Now)}
 }
 
-// DryRun checks a stored rotation without changing anything at its server. The caller has
-// authorized the request. Each use of a value is audited. Anything that would block the rotation is
-// reported as a finding; an error means that the cluster itself failed.
+// DryRun checks a stored rotation without changing anything on the target server. The caller must
+// have authorized the request. Each secret value that DryRun reads is audited. Anything that would
+// block the rotation is listed in the report. An error means that the cluster itself failed.
 func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (target.Report, error) {
 	found, err := e.requestRunner(n).dryRun(ctx, &r)
 	add := func(result target.Result, text string) {
@@ -106,9 +107,9 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	return found, nil
 }
 
-// Complete returns the options to store for a rotation that a user is setting: the given ones plus
-// the target's defaults (target.Completer). The caller has authorized the request. Invalid options
-// return a *target.Error.
+// Complete adds the target's defaults (target.Completer) to the options of a rotation that a user
+// is configuring, and returns the options to store. The caller must have authorized the request. If
+// the options are invalid, the error is a *target.Error.
 //
 // An existing rotation keeps its stored mode and accounts instead of getting the defaults, so that
 // changing the schedule does not change the mode.

@@ -33,10 +33,10 @@ func TestSharedAdministratorIsNotRotated(t *testing.T) {
 		user, options string
 		want          fsm.RotationState
 	}{
-		{"rotator", "host=127.0.0.1", fsm.RotationGivenUp},
-		{"rotator", "host=127.0.0.9,localhost:5432 admin=ml/root", fsm.RotationGivenUp},
-		{"train", "host=127.0.0.1 admin=ml/root roles=train,rotator", fsm.RotationGivenUp},
-		{"rotator_b", "host=127.0.0.1", fsm.RotationGivenUp},
+		{"rotator", "host=127.0.0.1", fsm.RotationAbandoned},
+		{"rotator", "host=127.0.0.9,localhost:5432 admin=ml/root", fsm.RotationAbandoned},
+		{"train", "host=127.0.0.1 admin=ml/root roles=train,rotator", fsm.RotationAbandoned},
+		{"rotator_b", "host=127.0.0.1", fsm.RotationAbandoned},
 		{"rotator", "url=https://127.0.0.1:5432 description=keys", fsm.RotationRetired},
 		{"train", "host=127.0.0.1", fsm.RotationRetired},
 		{"rotator", "host=127.0.0.1 port=5433", fsm.RotationRetired},
@@ -55,7 +55,7 @@ func TestSharedAdministratorIsNotRotated(t *testing.T) {
 			w.must(w.do(&fsm.RotationReset{Vault: "ml", Path: "db"}))
 			w.await("the end", func() bool { return len(w.history("db")) == 1 })
 			w.ended(c.want)
-			if why := w.history("db")[0].Detail; c.want == fsm.RotationGivenUp &&
+			if why := w.history("db")[0].Detail; c.want == fsm.RotationAbandoned &&
 				(len(s.recordedCalls()) > 0 || !strings.Contains(why, "rotate ml/admin instead")) {
 				t.Errorf("calls %v, reason %q", s.recordedCalls(), why)
 			}

@@ -4,10 +4,11 @@
 //
 //	stage ─> apply ─> verify ─> promote ─> grace ─> retire
 //
-// An attempt's progress is in the replicated state (fsm/rotation.go). Each pass reads it, runs the
-// one step that is due, and commits the result. After a crash between the call to the server and
-// the commit, the next leader repeats the call. That is safe, because an attempt's new value never
-// changes and targets are idempotent. DESIGN.md gives the rationale.
+// An attempt is one run through these steps. Its progress is in the replicated state
+// (fsm/rotation.go). The engine repeatedly reads that state, runs the step that is due, and commits
+// the result. After a crash between the call to the server and the commit, the next leader repeats
+// the call. That is safe, because an attempt's new value never changes and targets are idempotent.
+// DESIGN.md gives the rationale.
 package rotate
 
 import (
@@ -38,7 +39,7 @@ type Config struct {
 type Engine struct {
 	cfg   Config
 	log   *slog.Logger
-	hook  func(at string) // called between any two steps; tests crash the leader here
+	hook  func(at string) // test hook, called between steps so that tests can crash the leader there
 	calls calls
 }
 
@@ -83,7 +84,7 @@ type runner struct {
 	*Engine
 	*cluster.Term
 
-	seen     uint64 // log index of the last loaded change that a user made to a rotation
+	seen     uint64 // Raft index of the last user change to any rotation, as of the last reload
 	entries  map[string]*entry
 	finished chan *entry
 	workers  sync.WaitGroup
@@ -95,15 +96,16 @@ type runner struct {
 type entry struct {
 	key       string
 	r         fsm.Rotation
-	running   bool      // a worker owns the entry
-	retry     bool      // the entry's worker is counted in runner.retrying
-	kind      string    // key of the entry's worker in runner.busy
-	notBefore time.Time // earliest retry after an error that was not committed
-	reachable int       // number of servers that responded to the last probe
+	running   bool      // true while a worker goroutine owns the entry
+	retry     bool      // true if the entry's worker is counted in runner.retrying
+	kind      string    // key under which runner.busy counts the entry's worker
+	notBefore time.Time // earliest time to retry after an error that was not recorded in the replicated state
+	reachable int       // number of target servers that responded to the last reachability probe
 }
 
 // pollInterval is how often the state is polled for changes that trigger no notification, such as
-// consumers switching versions, or an unseal. maxSleep is the longest time between two passes.
+// an unseal, or clients switching to a new secret version. maxSleep is the longest that the
+// scheduler sleeps.
 const (
 	pollInterval = time.Second
 	maxSleep     = time.Minute
@@ -177,7 +179,8 @@ func (t *runner) reload() {
 	}
 }
 
-// dispatch starts workers for all steps that are due, and returns the time until the next pass.
+// dispatch starts workers for all steps that are due, and returns how long to wait before calling
+// it again.
 func (t *runner) dispatch(ctx context.Context) time.Duration {
 	if _, err := t.Keyring(); err != nil {
 		return pollInterval // the node is sealed
@@ -204,12 +207,12 @@ func (t *runner) dispatch(ctx context.Context) time.Duration {
 	return wait
 }
 
-// startWorker starts a worker unless this kind of target has reached its limit. Half of the workers
-// are reserved for rotations that have not failed, so that hung servers do not block all others.
+// startWorker starts a worker unless this kind of target has reached its worker limit. Retries may
+// use only half of the workers, so that servers that hang cannot block the healthy rotations.
 func (t *runner) startWorker(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
-	if t.inGap(&e.r) { // clients may be unable to log in, so these rotations get their own worker pool
+	if t.inGap(&e.r) { // urgent: clients may be unable to log in, so use a separate worker pool
 		kind, retry = kind+" in a gap", false
 	}
 	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
@@ -237,8 +240,8 @@ func (t *runner) workerDone(e *entry) {
 	if e.retry {
 		t.retrying[e.kind]--
 	}
-	// A user may have changed the rotation while the worker owned it, and reload skips such
-	// entries.
+	// Read the rotation again. A user may have changed it while the worker ran, and reload skips
+	// entries that have a running worker.
 	r, ok := t.Store().Rotation(e.r.Vault, e.r.Path)
 	if !ok {
 		delete(t.entries, e.key)
@@ -268,8 +271,8 @@ func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
 		if r.Wait && r.Attempt.Old != 0 && ms <= t.Now().UnixMilli() {
 			behind := len(t.Store().Lagging(r.Vault, r.Path, r.Attempt.Version))
 			if _, over := fsm.CanRetire(r, t.Now().UnixMilli(), behind); !over {
-				// Brokers usually switch to the new version within milliseconds, so poll quickly at
-				// first.
+				// The rotation is waiting until all brokers (credential proxies) use the new
+				// version of the secret. That usually takes milliseconds, so poll quickly at first.
 				waited := t.Now().Sub(time.UnixMilli(r.Attempt.Promoted))
 				return t.Now().Add(min(pollInterval, pollInterval/50+waited/4)), true
 			}
@@ -305,8 +308,9 @@ func (t *runner) runSteps(ctx context.Context, e *entry) error {
 	return nil
 }
 
-// calls tracks the calls to targets that have not returned. A call that ignores its context may
-// outlive its step and its term. No other call is made for that secret until it returns.
+// calls tracks the calls to targets that are still in progress. A call that ignores its context can
+// keep running after its timeout, and even after the leadership term. No other call is made for the
+// same secret until it returns.
 type calls struct {
 	mu   sync.Mutex          // guards the open map
 	open map[string]struct{} // secrets that have a call in progress
@@ -326,9 +330,9 @@ func (c *calls) end(key string) {
 	delete(c.open, key)
 }
 
-// callWithTimeout runs f, a call to a target. It returns shortly after the timeout limit, even if f
-// ignores its context. done is called once f has actually returned. Calls with the same key never
-// overlap.
+// callWithTimeout runs f, a call to a target. It returns shortly after the timeout, even if f
+// ignores its context. The done callback runs once f has actually returned. Calls with the same key
+// never overlap.
 func (t *runner) callWithTimeout(
 	ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error,
 ) error {
@@ -341,13 +345,14 @@ func (t *runner) callWithTimeout(
 	go func() {
 		var err error
 		defer cancel()
-		// send the result after releasing the key, because the next call may follow immediately
+		// This defer runs last, after calls.end, because the caller may start the next call for
+		// this key as soon as it has the result.
 		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)
 		defer func() {
 			if p := recover(); p != nil {
-				// The panic value may contain a secret.
+				// Do not report the panic value, which may contain a secret.
 				err = &target.Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
 			}
 		}()
@@ -359,7 +364,7 @@ func (t *runner) callWithTimeout(
 	case <-ctx.Done():
 	}
 	select {
-	case err := <-result: // the call returned because of ctx, and its error is more specific
+	case err := <-result: // the call did return after ctx was done; its error is more specific than ctx.Err()
 		return err
 	case <-time.After(limit / 10):
 		return fmt.Errorf("the call has not returned: %w", ctx.Err())

@@ -255,9 +255,9 @@ func TestBackoff(t *testing.T) {
 	})
 }
 
-// A rotation is aborted only if the server rejects its new value, and only after the target's Fence
-// has run.
-func TestGivingUp(t *testing.T) {
+// A rotation is aborted only if the server rejects the new value. Before that, the engine calls the
+// target's Fence method to roll back the change.
+func TestAbandoning(t *testing.T) {
 	permanent := &target.Error{
 		Kind: "account", Step: "apply", Message: "the password is too plain", Err: target.ErrPermanent,
 	}
@@ -267,15 +267,15 @@ func TestGivingUp(t *testing.T) {
 		state fsm.RotationState
 		stage fsm.Stage // expected stage of version 2, the new version
 	}{
-		{"refused", func(*account) func(context.Context, string, target.Attempt) (error, bool) {
+		{"rejected", func(*account) func(context.Context, string, target.Attempt) (error, bool) {
 			return func(_ context.Context, call string, _ target.Attempt) (error, bool) {
 				if call == "apply" {
 					return permanent, false
 				}
 				return nil, false
 			}
-		}, fsm.RotationGivenUp, fsm.StageDestroyed},
-		{"refused, though it took effect and replaced the old one",
+		}, fsm.RotationAbandoned, fsm.StageDestroyed},
+		{"rejected, though it took effect and replaced the old one",
 			func(s *account) func(context.Context, string, target.Attempt) (error, bool) {
 				return func(_ context.Context, call string, a target.Attempt) (error, bool) {
 					switch call {
@@ -296,11 +296,11 @@ func TestGivingUp(t *testing.T) {
 		{"verified wrong again and again", func(*account) func(context.Context, string, target.Attempt) (error, bool) {
 			return func(_ context.Context, call string, a target.Attempt) (error, bool) {
 				if call == "verify" && password(a.New) != "first" {
-					return errRefused, false
+					return errRejected, false
 				}
 				return nil, false
 			}
-		}, fsm.RotationGivenUp, fsm.StageDestroyed},
+		}, fsm.RotationAbandoned, fsm.StageDestroyed},
 		{"neither value logs in", func(s *account) func(context.Context, string, target.Attempt) (error, bool) {
 			return func(_ context.Context, call string, _ target.Attempt) (error, bool) {
 				s.mu.Lock()
@@ -340,9 +340,9 @@ func TestGivingUp(t *testing.T) {
 	}
 }
 
-// An aborting rotation continues if the server turns out to accept the new value and reject the old
-// one.
-func TestGivingUpFindsItValid(t *testing.T) {
+// A rotation that is being aborted resumes if the server turns out to accept the new value and
+// reject the old one.
+func TestAbandoningFindsItValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
@@ -352,7 +352,7 @@ func TestGivingUpFindsItValid(t *testing.T) {
 				s.mu.Lock()
 				delete(s.passwords, "first")
 				s.mu.Unlock()
-				return errRefused, true
+				return errRejected, true
 			}
 			if call == "verify" && s.count("verify") <= 3 {
 				// A transient error does not show which value is valid.
@@ -428,7 +428,8 @@ func TestHangingTargets(t *testing.T) {
 				if n := hanging.Load(); heeds && n > 8 {
 					t.Errorf("%d calls hang", n)
 				}
-				// Once every hung server has failed, healthy rotations never queue behind them.
+				// Once each hung server has failed once, rotations on healthy servers no longer
+				// wait behind them.
 				w.await("a failure of each that hangs", func() bool {
 					for i := range 30 {
 						if w.rotation(fmt.Sprintf("hangs-%d", i)).Failure == "" {
@@ -496,7 +497,7 @@ func TestVerifiedLate(t *testing.T) {
 		w.set("db", "account", nil)
 		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
 			if call == "verify" && s.count("verify") < 3 {
-				return errRefused, false
+				return errRejected, false
 			}
 			return nil, false
 		}
@@ -662,7 +663,7 @@ func TestSealedInTheMiddle(t *testing.T) {
 			t.Errorf("while it is sealed: %v, %+v", s.recordedCalls(), w.rotation("db").Attempt)
 		}
 		cl, _ := w.store.Cluster()
-		w.must(w.do(&fsm.Unsealed{Node: "n1", Method: "operators", Changed: cl.Changed}))
+		w.must(w.do(&fsm.Unsealed{Node: "n1", Method: "key-holders", Changed: cl.Changed}))
 		w.await("the end", func() bool { return len(w.history("db")) > 0 })
 		stop()
 		w.finished(s)

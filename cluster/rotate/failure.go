@@ -14,35 +14,38 @@ import (
 )
 
 const (
-	// gapLimit is how long Apply, and then Verify, may keep failing for an account that holds only
-	// one value at a time. Jobs may be unable to log in during this period, which is called the
-	// gap.
+	// gapLimit applies to accounts that have only one password at a time. Between changing that
+	// password on the server and publishing the new version (the "gap"), jobs may be unable to log
+	// in. The attempt is aborted if its Apply or Verify step keeps failing for this long.
 	gapLimit = 10 * time.Second
 	// verifyTries is how many times a login is tried before a permanent error is accepted as final.
 	verifyTries = 3
-	// An attempt that exceeded gapLimit is repeated after reattemptDelay. The delay doubles each
-	// time. There are at most maxReattempts in a row, because each attempt may lock jobs out again.
+	// An attempt that was aborted because of gapLimit is repeated after reattemptDelay, which
+	// doubles each time. It is repeated at most maxReattempts times in a row, because each attempt
+	// may lock jobs out again.
 	reattemptDelay = 5 * time.Minute
 	maxReattempts  = 3
-	// triesBeforeProbing is how often restoring the old password of a single-password account may
-	// fail before reachability probes (target.Prober) replace most retries.
+	// triesBeforeProbing limits the retries of a rollback to an account's old password. After this
+	// many failures, the engine retries less often, and in between only probes whether the servers
+	// are reachable (target.Prober). This applies only to accounts that have one password at a
+	// time.
 	triesBeforeProbing = 60
 	probeTimeout       = 3 * time.Second
-	// giveUpBackoff is the maximum backoff while an attempt is being aborted. unreachableBackoff
+	// abandonBackoff is the maximum backoff while an attempt is being aborted. unreachableBackoff
 	// applies instead while no server responds to a probe.
-	giveUpBackoff      = 30 * time.Second
+	abandonBackoff     = 30 * time.Second
 	unreachableBackoff = 5 * time.Minute
 )
 
 // failure is an error from the target server, or from reading the secret values that the call
-// needs. A failure is committed, and the step is retried later. Any other error from a step means
-// that the cluster was unavailable; the replicated state then shows the attempt's progress.
+// needs. A failure is committed to the replicated state, and the step is retried later. Any other
+// error from a step means that the cluster itself was unavailable, and is not committed.
 type failure struct {
 	message   string
 	permanent bool // the error wraps target.ErrPermanent
-	refused   bool // the error wraps target.ErrRefused
+	rejected  bool // the error wraps target.ErrRejected
 	unchanged bool // the error wraps target.ErrUnchanged
-	fenced    bool // the rollback on the server succeeded, and only its verification failed
+	fenced    bool // the rollback (Target.Fence) succeeded, but the login check after it failed
 }
 
 func (f *failure) Error() string { return f.message }
@@ -51,7 +54,7 @@ func (f *failure) Error() string { return f.message }
 // target.Error is safe to keep.
 func failureOf(err error) *failure {
 	f := &failure{
-		permanent: errors.Is(err, target.ErrPermanent), refused: errors.Is(err, target.ErrRefused),
+		permanent: errors.Is(err, target.ErrPermanent), rejected: errors.Is(err, target.ErrRejected),
 		unchanged: errors.Is(err, target.ErrUnchanged),
 	}
 	known, ok := errors.AsType[*target.Error](err)
@@ -71,16 +74,19 @@ func permanent(err error) bool {
 	return ok && f.permanent
 }
 
-// holdsOneValue reports whether setting the new value invalidates the old one.
+// holdsOneValue reports whether the target account has only one password at a time, so that setting
+// the new one invalidates the old one.
 func (e *Engine) holdsOneValue(r *fsm.Rotation) bool {
 	s, ok := e.cfg.Targets[r.Target].(target.SingleValued)
 	return ok && s.HoldsOneValue(r.Options.Map())
 }
 
-// inGap reports whether the server may currently reject the value that clients receive.
+// inGap reports whether clients may currently be locked out: the server may already have the new
+// password, while clients still receive the old one.
 func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOneValue(r) }
 
-// recordFailure commits a failed try, with either the time of the retry or the decision to give up.
+// recordFailure commits a step's failure to the replicated state, together with either the retry
+// time or the decision to abort the attempt.
 func (t *runner) recordFailure(ctx context.Context, r *fsm.Rotation, f *failure) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -90,29 +96,29 @@ func (t *runner) recordFailure(ctx context.Context, r *fsm.Rotation, f *failure)
 		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: from, Message: failureText(r, f),
 		RetryAt: t.Now().Add(t.backoff(r, f)).UnixMilli(),
 	}
-	body.GiveUp, body.NextRun = t.shouldGiveUp(r, f)
+	body.Abandon, body.NextRun = t.shouldAbandon(r, f)
 	t.log.Warn("a step of a rotation failed", "secret", r.Vault+"/"+r.Path, "step", stepAfter[from], "tries", r.Tries+1,
-		"gives_up", body.GiveUp, "error", f.message)
+		"abandon", body.Abandon, "error", f.message)
 	if err := t.record(ctx, r, ActionFail, stepAfter[from], &body); err != nil {
 		return err
 	}
-	if body.GiveUp && f.unchanged && from == fsm.RotationStaged {
+	if body.Abandon && f.unchanged && from == fsm.RotationStaged {
 		ending := *r
-		ending.Attempt.State = fsm.RotationGivingUp
-		return t.advance(ctx, &ending, fsm.RotationGivenUp)
+		ending.Attempt.State = fsm.RotationAbandoning
+		return t.advance(ctx, &ending, fsm.RotationAbandoned)
 	}
 	return nil
 }
 
 // failureText returns the text that is stored for a failure.
 func failureText(r *fsm.Rotation, f *failure) string {
-	const then = "; while giving up: "
+	const then = "; while abandoning: "
 	text := f.message
 	switch state := r.Attempt.State; {
-	case state == fsm.RotationGivingUp && r.Failure != "":
+	case state == fsm.RotationAbandoning && r.Failure != "":
 		reason, _, _ := strings.Cut(r.Failure, then)
 		text = truncate(reason, fsm.MaxRotationText/2) + then + text
-	case state == fsm.RotationIdle && f.refused && f.permanent && !r.Reset && !strings.Contains(text, "--reset"):
+	case state == fsm.RotationIdle && f.rejected && f.permanent && !r.Reset && !strings.Contains(text, "--reset"):
 		text += "; store the right value with `hizo secret put`, or set a new one with `hizo rotation run --reset`"
 	}
 	return truncate(text, fsm.MaxRotationText)
@@ -122,9 +128,9 @@ func truncate(text string, size int) string {
 	return strings.ToValidUTF8(text[:min(len(text), size)], "")
 }
 
-// shouldGiveUp decides whether a failure aborts the attempt. nextRun is the cluster time of the
+// shouldAbandon decides whether a failure aborts the attempt. nextRun is the cluster time of the
 // next attempt, or 0 to leave it unchanged.
-func (t *runner) shouldGiveUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
+func (t *runner) shouldAbandon(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 	state, lasts := r.Attempt.State, t.Now().Sub(time.UnixMilli(r.Attempt.Since))
 	switch {
 	case state == fsm.RotationIdle && f.permanent:
@@ -139,14 +145,16 @@ func (t *runner) shouldGiveUp(r *fsm.Rotation, f *failure) (yes bool, nextRun in
 		return f.permanent, 0
 	case t.holdsOneValue(r) && lasts >= gapLimit:
 		return true, t.nextAttemptTime(r)
-	case f.refused: // a standby may lag, and waiting costs nothing while the old value is valid
+	// retry for a long time: a standby server may not have the new value yet, and the old value
+	// still works
+	case f.rejected:
 		return f.permanent && !t.holdsOneValue(r) && lasts >= 4*t.cfg.BackoffMax, 0
 	}
 	return f.permanent && r.Tries+1 >= verifyTries, 0
 }
 
-// nextAttemptTime returns the cluster time at which to repeat an attempt that exceeded gapLimit, or
-// 0 to follow the schedule.
+// nextAttemptTime returns the cluster time at which to start a new attempt, after one was aborted
+// because of gapLimit. It returns 0 if the next attempt should wait for the regular schedule.
 func (t *runner) nextAttemptTime(r *fsm.Rotation) int64 {
 	failed := 0
 	for _, h := range slices.Backward(t.Store().RotationHistory(r.Vault, r.Path)) {
@@ -174,15 +182,16 @@ func (t *runner) nextAttemptTime(r *fsm.Rotation) int64 {
 	return 0
 }
 
-// backoff returns an exponential backoff, with a low cap while jobs may be unable to log in. Half
-// of it is jitter, so that rotations that failed together do not retry together.
+// backoff returns the delay before the next retry. The delay grows exponentially, but stays short
+// while jobs may be unable to log in. Half of the delay is random, so that rotations that failed
+// together do not retry together.
 func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	d := t.cfg.BackoffMax
 	switch {
 	case t.inGap(r) && !f.unchanged && !f.fenced:
 		d = min(d, 2*time.Second)
-	case r.Attempt.State == fsm.RotationGivingUp:
-		d = min(d, giveUpBackoff)
+	case r.Attempt.State == fsm.RotationAbandoning:
+		d = min(d, abandonBackoff)
 	}
 	if r.Tries < 30 {
 		d = min(d, t.cfg.BackoffMin<<r.Tries)
@@ -190,41 +199,43 @@ func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// shouldSkipRetry reports whether to skip the next retry of a rollback, because no server has
-// become reachable since the last probe. Each retry costs four audit records, and an outage can
-// last for days. A probe cannot detect every kind of repair, so an occasional retry still runs.
+// shouldSkipRetry reports whether to skip the next retry of a rollback. It skips the retry if no
+// server has become reachable since the last probe, because each retry adds four audit records and
+// an outage can last for days. An occasional retry still runs, since a probe cannot detect every
+// kind of repair.
 func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
 	asked := r.RetryAt == 0 // a user requested the retry with `hizo rotation run`
-	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOneValue(r) || r.Tries < triesBeforeProbing ||
-		t.VerifyMAC(r, r.MAC) != nil {
+	if !ok || asked || r.Attempt.State != fsm.RotationAbandoning || !t.holdsOneValue(r) ||
+		r.Tries < triesBeforeProbing || t.VerifyMAC(r, r.MAC) != nil {
 		e.reachable = 0
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	before, pause := e.reachable, giveUpBackoff
+	before, pause := e.reachable, abandonBackoff
 	if e.reachable = to.CountReachable(ctx, r.Options.Map()); e.reachable == 0 {
 		pause = unreachableBackoff
 	}
 	return e.reachable <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
 }
 
-// giveUp aborts an attempt whose new value the server does not accept. The target first rolls the
+// abandon aborts an attempt whose new value the server does not accept. The target first rolls the
 // attempt back. The outcome then depends on which value the server accepts, so that a valid value
 // is never discarded.
-func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) abandon(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
-		// A permanently failing Fence can be skipped if the attempt has had no effect at the
-		// server. The new value is kept just in case.
+		// The rollback (Fence) failed. If the error is permanent, check whether the server still
+		// accepts the old value and rejects the new one. In that case there is nothing to roll
+		// back, so end the attempt. The new value stays stored as a precaution.
 		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) &&
 			permanent(t.verifyNewValue(ctx, r)) {
 			return t.advance(ctx, r, fsm.RotationDropped)
 		}
 		return err
 	}
-	t.hook("called give-up")
+	t.hook("called abandon")
 	to, err := t.stateAfterFence(ctx, r)
 	if f, ok := errors.AsType[*failure](err); ok {
 		f.fenced = true
@@ -241,7 +252,7 @@ func (t *runner) stateAfterFence(ctx context.Context, r *fsm.Rotation) (fsm.Rota
 	var old error
 	if r.Attempt.Old != 0 {
 		if old = t.verifyOldValue(ctx, r); !permanent(old) {
-			return fsm.RotationGivenUp, old
+			return fsm.RotationAbandoned, old
 		}
 	}
 	if err := t.verifyNewValue(ctx, r); !permanent(err) {

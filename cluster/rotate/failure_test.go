@@ -76,18 +76,19 @@ func TestGapIsBounded(t *testing.T) {
 				}
 				w := rotateNow(t, onePassword{s})
 				if pass(12 * time.Second); !s.logsIn("first") {
-					t.Fatal("jobs are still refused")
+					t.Fatal("jobs are still rejected")
 				}
-				w.ended(fsm.RotationGivenUp)
+				w.ended(fsm.RotationAbandoned)
 				pass(7 * time.Minute)
-				w.ended(fsm.RotationGivenUp, fsm.RotationRetired)
+				w.ended(fsm.RotationAbandoned, fsm.RotationRetired)
 			})
 		})
 	}
 }
 
-// Attempts that lock jobs out are repeated only a limited number of times. The rotated secret is
-// also the admin secret here, so the rollback needs the new password.
+// A rotation attempt that locks jobs out is repeated only a limited number of times. In this test,
+// the secret being rotated is also the admin credential, so the rollback must log in with the new
+// password.
 func TestGapsDoNotRepeatForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAccount("first")
@@ -96,13 +97,13 @@ func TestGapsDoNotRepeatForEver(t *testing.T) {
 			case call == "verify" && password(a.New) != "first":
 				return errAway, false
 			case !s.logsIn(password(a.Admin)):
-				return &target.Error{Message: "the administrator is refused", Err: target.ErrRefused}, false
+				return &target.Error{Message: "the administrator is rejected", Err: target.ErrRejected}, false
 			}
 			return nil, false
 		}
 		w := rotateNow(t, onePassword{s}, fsm.TargetOption{Name: target.OptionAdmin, Value: "ml/db"})
 		pass(5 * time.Hour)
-		w.ended(fsm.RotationGivenUp, fsm.RotationGivenUp, fsm.RotationGivenUp, fsm.RotationGivenUp)
+		w.ended(fsm.RotationAbandoned, fsm.RotationAbandoned, fsm.RotationAbandoned, fsm.RotationAbandoned)
 	})
 }
 
@@ -111,23 +112,24 @@ func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
 		s, back := newAccount("first"), time.Now().Add(20*time.Minute)
 		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
 			if time.Now().Before(back) {
-				return map[string]error{"verify": errRefused, "fence": errAway}[call], false
+				return map[string]error{"verify": errRejected, "fence": errAway}[call], false
 			}
 			return nil, false
 		}
 		w := rotateNow(t, onePassword{s})
 		if sleepUntil(back.Add(2 * time.Second)); !s.logsIn(w.value("db", "password")) {
-			t.Fatal("jobs are still refused")
+			t.Fatal("jobs are still rejected")
 		}
-		if h := w.history("db")[0]; h.State != fsm.RotationGivenUp || !strings.Contains(h.Detail, errRefused.Message) {
+		if h := w.history("db")[0]; h.State != fsm.RotationAbandoned ||
+			!strings.Contains(h.Detail, errRejected.Message) {
 			t.Errorf("the history has lost the reason: %+v", h)
 		}
 	})
 }
 
-func TestGivingUpEndsWithoutPermissionToFence(t *testing.T) {
+func TestAbandoningEndsWithoutPermissionToFence(t *testing.T) {
 	for response, want := range map[error]fsm.RotationState{
-		errNotBegun: fsm.RotationGivenUp, errDenied: fsm.RotationDropped,
+		errNotBegun: fsm.RotationAbandoned, errDenied: fsm.RotationDropped,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newAccount("first")
@@ -146,21 +148,22 @@ func TestRotationWaitsForAStandby(t *testing.T) {
 		s, replayed := newAccount("first"), time.Now().Add(20*time.Minute)
 		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
 			if call == "verify" && password(a.New) != "first" && time.Now().Before(replayed) {
-				return errRefused, false
+				return errRejected, false
 			}
 			return nil, false
 		}
 		w := rotateNow(t, s)
 		if pass(19 * time.Minute); w.value("db", "password") != "first" {
-			t.Error("jobs get a value that the standby refuses")
+			t.Error("jobs get a value that the standby rejects")
 		}
 		pass(20 * time.Minute)
 		w.finished(s)
 	})
 }
 
-// A rotation finishes only if the new password is still valid after the grace period. Here a server
-// that never received it takes over, or someone sets another password manually.
+// A rotation finishes only if the new password is still valid after the grace period. The test
+// invalidates it in two ways: a server that never received the password takes over, or someone sets
+// another password manually.
 func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 	for _, has := range []string{"first", "by hand"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -207,8 +210,8 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 	})
 }
 
-// probed is a fake target.Prober. One of its servers is down until the time in the back field, and
-// the others stay up.
+// probed is a fake target.Prober. One of its servers is down until the time in the `back` field,
+// and the others stay up.
 type probed struct {
 	onePassword
 	others int
@@ -234,7 +237,7 @@ func TestLongOutageDoesNotFloodTheAuditLog(t *testing.T) {
 			}
 			w := rotateNow(t, s)
 			if sleepUntil(s.back.Add(2 * time.Second)); !s.logsIn(w.value("db", "password")) {
-				t.Error("jobs are still refused")
+				t.Error("jobs are still rejected")
 			}
 			if tries := s.count("fence"); tries > most {
 				t.Errorf("%d tries in an hour, want at most %d", tries, most)
@@ -248,7 +251,7 @@ func TestOptionsChangeWhileTheValueIsProven(t *testing.T) {
 		s := newAccount("first")
 		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
 			if time.Sleep(2 * time.Second); call == "stage" && a.Config["host"] == "other" {
-				return errRefused, false
+				return errRejected, false
 			}
 			return nil, false
 		}

@@ -35,8 +35,8 @@ type fixture struct {
 	real  bool // use the real clock, for tests against real servers
 	mu    sync.Mutex
 	build fsmtest.Builder
-	// lose injects faults into proposals: it returns the error for Propose, and whether the record
-	// is applied anyway.
+	// lose injects faults into proposals. It returns the error that Propose should return, and
+	// whether the record is applied despite that error.
 	lose func(body fsm.Body) (err error, applies bool)
 }
 
@@ -282,8 +282,8 @@ type account struct {
 	mu        sync.Mutex
 	passwords map[string]bool
 	calls     []string
-	// fails is called at the start of each call, and returns the error to inject. If after is true,
-	// the call takes effect despite the error.
+	// fails is called at the start of each call, and returns the error to inject. If the `after`
+	// result is true, the call takes effect despite the error.
 	fails  func(ctx context.Context, call string, a target.Attempt) (err error, after bool)
 	values int
 }
@@ -361,15 +361,15 @@ func (s *account) Apply(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "apply", a, func() error { s.passwords[password(a.New)] = true; return nil })
 }
 
-var errRefused = &target.Error{
-	Kind: "account", Step: "verify", Message: "the server refuses the password", Err: errors.Join(target.ErrPermanent,
-		target.ErrRefused),
+var errRejected = &target.Error{
+	Kind: "account", Step: "verify", Message: "the server rejects the password", Err: errors.Join(target.ErrPermanent,
+		target.ErrRejected),
 }
 
 func (s *account) Verify(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "verify", a, func() error {
 		if !s.passwords[password(a.New)] {
-			return errRefused
+			return errRejected
 		}
 		return nil
 	})

@@ -30,7 +30,8 @@ var points = []string{
 	"before retire", "called retire", "recorded retire",
 }
 
-// dieAt simulates a crash: it makes the worker of e stop when it first reaches the hook point at.
+// dieAt simulates a crash. It stops the engine's worker when the worker first reaches the hook
+// point named by the `at` argument.
 func dieAt(e *rotate.Engine, at string, died func()) {
 	var once atomic.Bool
 	e.SetHook(func(point string) {

@@ -30,7 +30,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	var stopped atomic.Bool
 	reached := make(chan struct{})
 	old := clustertest.Start(t,
-		clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, LeaderTasks: func(string) []cluster.LeaderTask {
+		clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2, LeaderTasks: func(string) []cluster.LeaderTask {
 			e := rotate.New(rotate.Config{Targets: postgresTargets})
 			e.SetHook(func(point string) {
 				if point == "called apply" && stopped.CompareAndSwap(false, true) {
@@ -132,7 +132,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 func restore(t *testing.T, n *clustertest.Node, cl fsm.Cluster, given []shares.Share, req recovery.RestoreRequest) {
 	t.Helper()
 	var deal shares.Deal
-	if err := deal.UnmarshalBinary(cl.OperatorDeal); err != nil {
+	if err := deal.UnmarshalBinary(cl.KeyHolderDeal); err != nil {
 		t.Fatal(err)
 	}
 	seed, err := deal.Combine(given)

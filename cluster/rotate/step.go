@@ -16,27 +16,27 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Audit actions. There is one record for each state that an attempt reaches, for each value sent to
-// a server, and for each failure.
+// Audit actions of rotations. An audit record is written for each state that a rotation attempt
+// reaches, for each secret value sent to the target server, and for each failure.
 const (
-	ActionUse    = "rotation.use" // a value is sent to the server
-	ActionStage  = "rotation.stage"
-	ActionFail   = "rotation.fail"
-	ActionGiveUp = "rotation.give-up"
+	ActionUse     = "rotation.use" // a secret value is sent to the target server
+	ActionStage   = "rotation.stage"
+	ActionFail    = "rotation.fail"
+	ActionAbandon = "rotation.abandon"
 )
 
 var actionTo = map[fsm.RotationState]string{
 	fsm.RotationApplied: "rotation.apply", fsm.RotationVerified: "rotation.verify",
 	fsm.RotationPromoted: "rotation.promote",
 	fsm.RotationRetiring: "rotation.grace", fsm.RotationRetired: "rotation.retire",
-	fsm.RotationGivenUp: ActionGiveUp, fsm.RotationDropped: ActionGiveUp,
+	fsm.RotationAbandoned: ActionAbandon, fsm.RotationDropped: ActionAbandon,
 }
 
 // stepAfter maps each state to the user-visible name of the step that follows it.
 var stepAfter = map[fsm.RotationState]string{
 	fsm.RotationIdle: "stage", fsm.RotationStaged: "apply", fsm.RotationApplied: "verify",
 	fsm.RotationVerified: "promote",
-	fsm.RotationPromoted: "grace", fsm.RotationRetiring: "retire", fsm.RotationGivingUp: "give-up",
+	fsm.RotationPromoted: "grace", fsm.RotationRetiring: "retire", fsm.RotationAbandoning: "abandon",
 }
 
 // step runs the next step of one rotation, and commits the result.
@@ -70,20 +70,20 @@ func (t *runner) transition(ctx context.Context, r *fsm.Rotation) error {
 		return t.advance(ctx, r, fsm.RotationRetiring)
 	case fsm.RotationRetiring:
 		return t.callAndAdvance(ctx, r, fsm.RotationRetired, retire)
-	case fsm.RotationGivingUp:
-		return t.giveUp(ctx, r)
+	case fsm.RotationAbandoning:
+		return t.abandon(ctx, r)
 	}
 	return fmt.Errorf("unknown rotation state %d", r.Attempt.State)
 }
 
-// retire revokes the old value, but only after verifying the new one again, because the grace
-// period may have been long.
+// retire revokes the old value. It first verifies again that the new value works, because the
+// server may have changed during the grace period.
 func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 	err := to.Verify(ctx, a)
 	if a.Old == nil {
 		return err
 	}
-	if errors.Is(err, target.ErrRefused) && verifyOld(to, ctx, a) == nil {
+	if errors.Is(err, target.ErrRejected) && verifyOld(to, ctx, a) == nil {
 		// The server lost the new password in a restart or a failover, so apply it again.
 		if err = to.Apply(ctx, a); err == nil {
 			err = to.Verify(ctx, a)
@@ -95,8 +95,8 @@ func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 	return to.Retire(ctx, a)
 }
 
-// verifyMAC checks that the rotation record was not tampered with, because it determines which
-// server receives the values.
+// verifyMAC checks that the stored rotation was not tampered with. An attacker who could edit it
+// could send the secret values to their own server.
 func (t *runner) verifyMAC(r *fsm.Rotation) error {
 	err := t.VerifyMAC(r, r.MAC)
 	if errors.Is(err, keyring.ErrMAC) {
@@ -119,7 +119,8 @@ func (t *runner) callAndAdvance(ctx context.Context, r *fsm.Rotation, to fsm.Rot
 	return t.advance(ctx, r, to)
 }
 
-// call calls a target with the attempt's values. Reading them for this step is audited.
+// call decrypts the secret values that the step needs, which is audited, and runs f on the
+// rotation's target.
 func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
@@ -146,7 +147,9 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
 	err = t.callWithTimeout(ctx, r.Target, secret, limit, wipe, func(ctx context.Context) error {
 		err := f(kind, ctx, a)
-		if ownAdmin && errors.Is(err, target.ErrRefused) { // this attempt may have changed the administrator's password
+		// The rotated account is also the administrator account, and this attempt may already have
+		// changed its password. Retry with the new password.
+		if ownAdmin && errors.Is(err, target.ErrRejected) {
 			a.Admin = a.New
 			return f(kind, ctx, a)
 		}
@@ -169,7 +172,9 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 		return &failure{message: err.Error(), permanent: true}
 	}
 	head, _ := t.Store().Secret(r.Vault, r.Path)
-	if head.Full() { // check first, so that a server does not generate a key that cannot be stored
+	// check the version limit first, so that the target server does not generate a key that cannot
+	// be stored
+	if head.Full() {
 		return errFull()
 	}
 	body := fsm.RotationBegin{
@@ -192,7 +197,7 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	defer envelope.WipeValue(value)
 	t.hook("called stage")
 	if now, _ := t.Store().Rotation(r.Vault, r.Path); now.Target != r.Target || !slices.Equal(now.Options, r.Options) {
-		return nil // the options changed during the call, so run this step again
+		return nil // the rotation's options changed during the call to the target, so the step runs again
 	}
 	keys, err := t.Keyring()
 	if err != nil {
@@ -216,7 +221,8 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 }
 
 // attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a
-// secret has a larger ID, whichever node started it. Targets use this to detect late calls.
+// secret has a larger ID, whichever node started it. Targets compare the IDs to detect a delayed
+// call from an earlier attempt.
 func (t *runner) attemptID() (id [16]byte) {
 	rand.Read(id[:])
 	binary.BigEndian.PutUint64(id[:8], uint64(t.Now().UnixMilli())<<16|uint64(binary.BigEndian.Uint16(id[6:8])))
@@ -224,8 +230,8 @@ func (t *runner) attemptID() (id [16]byte) {
 	return id
 }
 
-// nextRun returns the next scheduled time after the attempt that starts now. One attempt makes up
-// for all missed runs.
+// nextRun returns when the rotation is due again after the attempt that starts now. Missed runs are
+// not made up: one attempt covers all of them.
 func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	s, err := schedule.Parse(schedule.Spec{
 		Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,

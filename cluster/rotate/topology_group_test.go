@@ -96,11 +96,11 @@ func (g *group[S]) finds(result target.Result, text string) {
 	}
 }
 
-// refused checks that both the dry run and the rotation fail with the given reason.
-func (g *group[S]) refused(reason string) {
+// rejected checks that both the dry run and the rotation fail with the given reason.
+func (g *group[S]) rejected(reason string) {
 	g.t.Helper()
 	g.finds(target.Failed, reason)
-	g.refusal = reason
+	g.rejection = reason
 	g.run(g.t)
 }
 
@@ -109,7 +109,7 @@ func (g *group[S]) stageFails(reason string) {
 	g.t.Helper()
 	g.finds(target.Failed, reason)
 	if _, err := g.target.Stage(g.t.Context(), g.attempt()); !strings.Contains(fmt.Sprint(err), reason) ||
-		errors.Is(err, target.ErrRefused) {
+		errors.Is(err, target.ErrRejected) {
 		g.t.Errorf("stage: %v, want %q", err, reason)
 	}
 }
@@ -120,7 +120,7 @@ func (g *group[S]) resets() {
 	g.first = loginOf(g.user, "wrong")
 	g.finds(target.Failed, "--reset")
 	a := g.attempt()
-	if _, err := g.target.Stage(g.t.Context(), a); !errors.Is(err, target.ErrRefused) ||
+	if _, err := g.target.Stage(g.t.Context(), a); !errors.Is(err, target.ErrRejected) ||
 		!errors.Is(err, target.ErrPermanent) {
 		g.t.Errorf("stage with a wrong value: %v", err)
 	}
@@ -132,7 +132,7 @@ func (g *group[S]) resets() {
 // itself.
 func (g *group[S]) ownAccount() {
 	g.first = g.admin
-	g.refused("is the administrator's account")
+	g.rejected("is the administrator's account")
 	g.options[target.OptionAdmin] = "ml/db"
 	g.rotate(g.attempt())
 }

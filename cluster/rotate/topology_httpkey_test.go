@@ -139,7 +139,7 @@ func (s apiService) common(t *testing.T) {
 		l := s.account(t)
 		a := apiAttempt(l)
 		a.Old["password"] = secret.Copy([]byte("something-else"))
-		if _, err := l.target.Stage(t.Context(), a); !errors.Is(err, target.ErrRefused) ||
+		if _, err := l.target.Stage(t.Context(), a); !errors.Is(err, target.ErrRejected) ||
 			!errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("stage: %v", err)
 		}
@@ -181,13 +181,13 @@ func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 	return strings.Join(lines, "\n")
 }
 
-// apiRefused checks that both the dry run and the rotation fail with the given reason.
-func apiRefused(t *testing.T, l topology, reason string) {
+// apiRejected checks that both the dry run and the rotation fail with the given reason.
+func apiRejected(t *testing.T, l topology, reason string) {
 	t.Helper()
 	if found := apiFindings(t, l, target.Failed); !strings.Contains(found, reason) {
 		t.Errorf("the dry run finds %q, want %q", found, reason)
 	}
-	l.refusal = reason
+	l.rejection = reason
 	l.run(t)
 }
 
@@ -222,12 +222,12 @@ func TestTopologyEtcd(t *testing.T) {
 	t.Run("the administrator is one of the accounts", func(t *testing.T) {
 		l := s.account(t)
 		l.options["accounts"] = apiUser(l.first) + ",root"
-		apiRefused(t, l, "administrator's own account")
+		apiRejected(t, l, "administrator's own account")
 	})
 	t.Run("the other account is missing", func(t *testing.T) {
 		l := s.account(t)
 		l.options["accounts"] += "x"
-		apiRefused(t, l, "POST /v3/auth/user/get")
+		apiRejected(t, l, "POST /v3/auth/user/get")
 	})
 	t.Run("stopped", s.stoppedAtEveryStep)
 	t.Run("three members", func(t *testing.T) {
@@ -263,12 +263,12 @@ func TestTopologyJupyterHub(t *testing.T) {
 	t.Run("the first key has no id", func(t *testing.T) {
 		l := s.account(t)
 		delete(l.first, "key_id")
-		apiRefused(t, l, "in the field key_id")
+		apiRejected(t, l, "in the field key_id")
 	})
 	t.Run("the key is the administrator's", func(t *testing.T) {
 		l := s.account(t)
 		l.admin["token"] = l.first["password"]
-		apiRefused(t, l, "administrator's own account")
+		apiRejected(t, l, "administrator's own account")
 	})
 	t.Run("keys of people, other secrets and other clusters stay", func(t *testing.T) {
 		l := s.account(t)
@@ -291,7 +291,7 @@ func TestTopologyJupyterHub(t *testing.T) {
 		l.options["description"] = `
 admin: {Authorization: "token {admin.token}"}
 make: {do: "POST /hub/api/users/{new.username}/tokens", take: {new.password: /token, new.id: /id}}
-proof: {do: GET /hub/api/user, headers: {Authorization: "token {key.password}"}, ok: [200], refused: [403]}
+proof: {do: GET /hub/api/user, headers: {Authorization: "token {key.password}"}, ok: [200], rejected: [403]}
 end: {do: "DELETE /hub/api/users/{old.username}/tokens/{old.id}"}`
 		l.run(t)
 	})

@@ -56,16 +56,16 @@ func TestTopologyLDAP(t *testing.T) {
 	}
 	try("without an administrator", func(_ *testing.T, d *directory) { d.admin = nil })
 	try("the host is a replica", func(_ *testing.T, d *directory) {
-		d.options["host"], d.refusal = d.replica.HostPort(), "add the primary"
+		d.options["host"], d.rejection = d.replica.HostPort(), "add the primary"
 	})
 	try("no permission to write", func(t *testing.T, d *directory) {
 		dn := d.primary.Account(t, "fixed", "", "first")
 		d.replica.Await(t, dn)
-		d.first, d.refusal = loginOf(dn, "first"), "write access"
+		d.first, d.rejection = loginOf(dn, "first"), "write access"
 	})
 	try("access rules shut the node out", func(t *testing.T, d *directory) {
 		dn := d.primary.Account(t, "remote", "", "first")
-		d.first, d.refusal = loginOf(dn, "first"), "access rules for this node"
+		d.first, d.rejection = loginOf(dn, "first"), "access rules for this node"
 		d.login = func(v target.Value) []error {
 			return []error{d.primary.LoginFrom(servertest.LDAPRemote, dn, password(v))}
 		}

@@ -108,12 +108,12 @@ func TestTopologyMariaDB(t *testing.T) {
 	})
 	try("host is a replica", func(t *testing.T, g myGroup) {
 		g.options = g.b.Config()
-		g.refused("is a replica")
+		g.rejected("is a replica")
 	})
 	try("host is a replica that has lost its primary, or is stopped", func(t *testing.T, g myGroup) {
 		g.options = g.b.Config()
 		g.b.Exec(t, "STOP SLAVE")
-		g.refused("is a replica")
+		g.rejected("is a replica")
 		g.b.Exec(t, "SET SESSION sql_log_bin = 0", "REVOKE SLAVE MONITOR ON *.* FROM "+g.rotator)
 		g.stageFails("SLAVE MONITOR")
 		g.b.Exec(t, "START SLAVE SQL_THREAD")
@@ -142,19 +142,19 @@ func TestTopologyMariaDB(t *testing.T) {
 			g.options["user_host"], g.login = g.a.Query(t, "SELECT Host FROM mysql.global_priv WHERE User = ?",
 				g.user)[0], g.byHash
 			g.stageFails(reason)
-			g.refused(reason)
+			g.rejected(reason)
 			g.name("verify_at", g.b)
-			g.options["verify"], g.refusal = "no", ""
+			g.options["verify"], g.rejection = "no", ""
 			g.run(t)
 		})
 	}
 	try("no permission to change accounts", func(_ *testing.T, g myGroup) {
 		g.exec("REVOKE CREATE USER ON *.* FROM $rotator")
-		g.refused("needs CREATE USER")
+		g.rejected("needs CREATE USER")
 	})
 	try("no permission to read accounts", func(_ *testing.T, g myGroup) {
 		g.exec("REVOKE SELECT ON mysql.global_priv FROM $rotator")
-		g.refused("SELECT on mysql.global_priv")
+		g.rejected("SELECT on mysql.global_priv")
 	})
 	try("the administrator's account", func(_ *testing.T, g myGroup) {
 		g.servers = g.servers[:1]
@@ -232,7 +232,8 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 	for _, at := range []string{"before apply", "before retire"} {
 		try("a replica lags "+at, func(t *testing.T, g myGroup) {
 			g.name("verify_at", g.b)
-			// waiting for the replica must not block the account with failed logins
+			// The logins that fail while the rotation waits for the replica must not get the
+			// account blocked.
 			g.b.Exec(t, "SET GLOBAL max_password_errors = 2")
 			g.at, g.trouble, g.repair = at, func() {
 				g.b.Exec(t, "STOP SLAVE SQL_THREAD")
@@ -249,8 +250,8 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 	try("a replica has a filter", func(t *testing.T, g myGroup) {
 		g.name("verify_at", g.b)
 		g.b.Exec(t, "STOP SLAVE", "SET GLOBAL replicate_do_db = 'iris'", "START SLAVE")
-		g.refusal = "replicate_do_db"
-		g.finds(target.Warning, g.refusal)
+		g.rejection = "replicate_do_db"
+		g.finds(target.Warning, g.rejection)
 		g.run(t)
 	})
 	try("leases that only the former primary has", func(t *testing.T, g myGroup) {

@@ -86,13 +86,13 @@ func TestTopologyPgBouncer(t *testing.T) {
 		l.run(t)
 	})
 	inBothModes(t, pg, "the pooler as host", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
-		l.options["port"], l.refusal = fmt.Sprint(l.poolerWithFile(t,
+		l.options["port"], l.rejection = fmt.Sprint(l.poolerWithFile(t,
 			pg).Port), "is a connection pooler: set option host"
 		delete(l.options, "verify_at")
 	})
 	inBothModes(t, pg, "auth_file without a companion", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 		l.poolerWithFile(t, pg)
-		l.refusal = "option auth_file_at"
+		l.rejection = "option auth_file_at"
 	})
 	inBothModes(t, pg, "the pooler stops", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 		b := l.poolerWithFile(t, pg)

@@ -82,8 +82,8 @@ func (l *pgTopology) name(option string, ports ...int) {
 	l.options[option] = strings.Join(list, ",")
 }
 
-// stops arranges for a server to stop when the rotation reaches the hook point at, and to restart
-// after a step has failed.
+// stops arranges for a server to stop when the rotation reaches the hook point named by the `at`
+// argument, and to restart after a step has failed.
 func (l *pgTopology) stops(t *testing.T, at string, port int, stop, start func(testing.TB)) {
 	all := l.ports
 	l.at = at
@@ -129,19 +129,19 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 		"REVOKE ALL ON DATABASE closed FROM PUBLIC")
 	pg.HostRules(t, "hostssl all rotator all scram-sha-256", "hostssl all +shut_out all reject",
 		"hostssl all +certified all scram-sha-256 clientcert=verify-ca")
-	for _, c := range []struct{ name, statement, refusal string }{
+	for _, c := range []struct{ name, statement, rejection string }{
 		{"host rules shut the node out", "GRANT shut_out TO %s", "pg_hba.conf of"},
 		{"a client certificate is needed", "GRANT certified TO %s", "client certificate"},
 		{"the administrator lacks a privilege", "ALTER ROLE %s SUPERUSER", "permission denied"},
 	} {
 		inBothModes(t, pg, c.name, func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 			pg.Exec(t, fmt.Sprintf(c.statement, l.next))
-			l.refusal = c.refusal
+			l.rejection = c.rejection
 		})
 		inBothModes(t, pg, c.name+" after the checks", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
-			l.at, l.trouble, l.refusal = "before apply", func() {
+			l.at, l.trouble, l.rejection = "before apply", func() {
 				pg.Exec(t, fmt.Sprintf(c.statement, l.next))
-			}, c.refusal
+			}, c.rejection
 			l.unproven = l.next == l.role && strings.HasPrefix(c.statement, "GRANT")
 		})
 	}
@@ -150,9 +150,12 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = held.Close(context.Background()) }) // this session only occupied the connection slot
+		// the session exists only to use up the role's connection limit
+		t.Cleanup(func() { _ = held.Close(context.Background()) })
 		login := l.login
-		l.login = func(v target.Value) []error { // the job gets a connection slot, and the node never does
+		// lift the connection limit only while the job logs in, so that the node's own logins
+		// always hit the limit
+		l.login = func(v target.Value) []error {
 			pg.Exec(t, "ALTER ROLE "+l.role+" CONNECTION LIMIT -1")
 			defer pg.Exec(t, "ALTER ROLE "+l.role+" CONNECTION LIMIT 1")
 			return login(v)
@@ -165,7 +168,7 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 	inBothModes(t, pg, "the administrator in a second secret",
 		func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 			pg.Exec(t, "ALTER ROLE "+l.role+" SUPERUSER")
-			l.admin, l.refusal = l.first, "the administrator's own account"
+			l.admin, l.rejection = l.first, "the administrator's own account"
 		})
 	for _, at := range callPoints {
 		inBothModes(t, pg, "the server stops "+at, func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {

@@ -66,36 +66,36 @@ func TestTopologyRabbitMQ(t *testing.T) {
 		l := s.account(t)
 		_, b := rabbitPaths(l)
 		mq.Do(t, "DELETE", "/api/permissions/%2F/"+b, nil)
-		apiRefused(t, l, "no permissions in a virtual host")
+		apiRejected(t, l, "no permissions in a virtual host")
 	})
 	t.Run("the other account is missing", func(t *testing.T) {
 		l := s.account(t)
 		l.options["accounts"] += "x"
-		apiRefused(t, l, "knows no user")
+		apiRejected(t, l, "knows no user")
 	})
 	t.Run("the administrator is one of the accounts", func(t *testing.T) {
 		l := s.account(t)
 		l.options["accounts"] = apiUser(l.first) + "," + mq.User
-		apiRefused(t, l, "administrator's own account")
+		apiRejected(t, l, "administrator's own account")
 	})
 	t.Run("the administrator lacks the tag", func(t *testing.T) {
 		l := s.account(t)
 		mq.AddUser(t, "watcher", "watcher-password", "monitoring")
 		l.admin = loginOf("watcher", "watcher-password")
-		apiRefused(t, l, "needs the tag administrator")
+		apiRejected(t, l, "needs the tag administrator")
 	})
 	t.Run("a host rule shuts the node out of the current account", func(t *testing.T) {
 		l := s.account(t)
 		mq.AddUser(t, "local", "local-password", "")
 		l.options = servertest.StartRemoteProxy(t, mq.Port).Config(l.options)
 		l.first = loginOf("local", "local-password")
-		apiRefused(t, l, "loopback_users")
+		apiRejected(t, l, "loopback_users")
 	})
 	t.Run("a host rule shuts the node out of the other account", func(t *testing.T) {
 		l := s.account(t)
 		mq.AddUser(t, "local", "local-password", "")
 		l.options = servertest.StartRemoteProxy(t, mq.Port).Config(l.options)
-		l.options["accounts"], l.refusal = apiUser(l.first)+",local", "loopback_users"
+		l.options["accounts"], l.rejection = apiUser(l.first)+",local", "loopback_users"
 		l.run(t)
 	})
 	t.Run("connection limit", func(t *testing.T) {
@@ -130,7 +130,7 @@ func TestTopologyRabbitMQ(t *testing.T) {
 		t.Run("tags would be lost", func(t *testing.T) {
 			l := described.account(t)
 			mq.AddUser(t, apiUser(l.first), password(l.first), "monitoring")
-			apiRefused(t, l, "GET /api/users/{account.username}")
+			apiRejected(t, l, "GET /api/users/{account.username}")
 		})
 	})
 	t.Run("stopped", s.stoppedAtEveryStep)

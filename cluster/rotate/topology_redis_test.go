@@ -27,7 +27,9 @@ func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*
 		g := newGroup(t, redis.New(), servers)
 		for _, s := range servers {
 			for _, user := range s.Do(t, "ACL", "USERS").([]any) {
-				if strings.HasPrefix(fmt.Sprintf("%s", user), "hizo-servers-") { // each test discovers the servers again
+				// delete the users that record discovered servers, so that each test starts without
+				// any
+				if strings.HasPrefix(fmt.Sprintf("%s", user), "hizo-servers-") {
 					s.Do(t, "ACL", "DELUSER", user)
 				}
 			}
@@ -55,8 +57,8 @@ func redisFollow(t *testing.T, all ...*servertest.Redis) {
 	}
 }
 
-// movingAddress simulates a virtual IP address. It returns a port that forwards connections to the
-// port currently stored in to.
+// movingAddress simulates a virtual IP address. It returns a port that forwards each connection to
+// the port number currently stored in the `to` argument.
 func movingAddress(t *testing.T, to *atomic.Int64) (port string) {
 	l, err := net.Listen("tcp", servertest.Host+":0")
 	if err != nil {
@@ -101,18 +103,18 @@ func TestTopologyRedis(t *testing.T) {
 	try("only a replica is named, and none may be found", func(_ *testing.T, g *redisGroup) {
 		g.options = b.Config()
 		g.options["servers"] = "named"
-		g.refused("is a replica")
+		g.rejected("is a replica")
 	})
 	try("no permission to find replicas", func(t *testing.T, g *redisGroup) {
 		a.Do(t, "ACL", "SETUSER", g.rotator, "-info")
-		g.refused("needs +info")
+		g.rejected("needs +info")
 	})
 	try("no permission to save", func(t *testing.T, g *redisGroup) {
-		g.at, g.trouble, g.refusal = "before apply", func() {
+		g.at, g.trouble, g.rejection = "before apply", func() {
 			a.Do(t, "ACL", "SETUSER", g.rotator, "-acl|save")
 		}, "needs +acl|save"
 		g.run(t)
-		g.finds(target.Failed, g.refusal)
+		g.finds(target.Failed, g.rejection)
 	})
 	try("the administrator's account", func(_ *testing.T, g *redisGroup) { g.ownAccount() })
 	try("reset", func(_ *testing.T, g *redisGroup) { g.resets() })
@@ -122,7 +124,7 @@ func TestTopologyRedis(t *testing.T) {
 		a.Do(t, "ACL", "SETUSER", g.user, "on", "nopass")
 		g.stageFails("nopass")
 		c.Do(t, "ACL", "DELUSER", g.user)
-		g.stageFails("there is no user")
+		g.stageFails("user " + g.user + " not found")
 		strict := servertest.StartRedis(t)
 		strict.Do(t, "CONFIG", "SET", "tls-auth-clients", "yes")
 		g.options = strict.Config()

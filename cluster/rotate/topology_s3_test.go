@@ -50,15 +50,15 @@ func TestTopologyS3(t *testing.T) {
 	try("with an administrator", func(_ *testing.T, l *topology, user string) {
 		l.admin, l.options["username"] = valueOf(s.Root), user
 	})
-	try("at the limit of two keys", func(t *testing.T, l *topology, user string) { l.refusal = s.Key(t, user).ID })
+	try("at the limit of two keys", func(t *testing.T, l *topology, user string) { l.rejection = s.Key(t, user).ID })
 	try("a policy shuts the node out", func(t *testing.T, l *topology, user string) {
 		s.Policy(t, user, "network",
 			`"Effect": "Deny", "Action": "iam:*", "Resource": "*", "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}`)
-		l.refusal = "aws:SourceIp"
+		l.rejection = "aws:SourceIp"
 	})
 	try("a gateway with other users", func(t *testing.T, l *topology, _ string) {
 		l.options["endpoint"] += "," + servertest.StartS3(t, 1).Config()["endpoint"]
-		l.refusal = "rejects the current key"
+		l.rejection = "rejects the current key"
 	})
 	for _, point := range callPoints {
 		try("IAM stops "+point, func(t *testing.T, l *topology, _ string) {

@@ -41,20 +41,22 @@ type topology struct {
 	login func(target.Value) []error
 
 	// trouble injects a fault. It is called once, when the rotation reaches the hook point named by
-	// the at field (see points). repair is called after the next failed step. Both may be nil.
+	// the `at` field (see points). repair is called after the next failed step. Both functions may
+	// be nil.
 	at              string
 	trouble, repair func()
 
-	// refusal is empty if the rotation must succeed. Otherwise the rotation must fail without a new
-	// value, with this text in its failure reason.
-	refusal string
-	// unproven is set if the node cannot log in with the old value either after the expected
-	// failure. The attempt then keeps its new value.
+	// rejection is empty if the rotation must succeed. Otherwise the rotation must fail without a
+	// new value, with this text in its failure reason.
+	rejection string
+	// unproven is set if, after the expected failure, the node cannot log in with the old value
+	// either. The attempt then keeps its new value instead of destroying it.
 	unproven bool
 }
 
-// run rotates until the rotation finishes or fails. After an injected fault an attempt may be given
-// up. The next one must then finish without manual help, and so must one more rotation.
+// run rotates the secret until the rotation finishes or fails. An injected fault may cause an
+// attempt to be aborted. In that case, the next attempt must finish without manual help, and so
+// must one more rotation after it.
 func (l topology) run(t *testing.T) {
 	t.Helper()
 	w := newFixture(t)
@@ -95,7 +97,9 @@ func (l topology) run(t *testing.T) {
 	defer close(resume)
 	defer close(over)
 
-	troubled, open := false, false // open: a single-password account may have a password that clients do not get yet
+	// open is true while an account with a single password may already have the new one, which
+	// clients do not get yet
+	troubled, open := false, false
 	repair := sync.OnceFunc(func() {
 		if l.repair != nil {
 			l.repair()
@@ -136,18 +140,18 @@ func (l topology) run(t *testing.T) {
 			repair()
 		}
 		job("after the attempt")
-		if l.refusal != "" {
-			want := fsm.RotationGivenUp
+		if l.rejection != "" {
+			want := fsm.RotationAbandoned
 			if l.unproven {
 				want = fsm.RotationDropped
 			}
-			if end.State != want || !strings.Contains(end.Detail, l.refusal) {
-				t.Errorf("the attempt ended in state %d with %q, want a refusal with %q", end.State,
-					end.Detail, l.refusal)
+			if end.State != want || !strings.Contains(end.Detail, l.rejection) {
+				t.Errorf("the attempt ended in state %d with %q, want a rejection with %q", end.State,
+					end.Detail, l.rejection)
 			}
 			break
 		}
-		if end.State == fsm.RotationGivenUp && troubled && round == 0 {
+		if end.State == fsm.RotationAbandoned && troubled && round == 0 {
 			end = attempt()
 			job("after the second attempt")
 		}

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stepDryRun is the step name of a dry run, which belongs to no attempt and no term.
+// stepDryRun is the step name used for a dry run. Unlike real steps, a dry run is not tied to a
+// rotation attempt or a leadership term.
 const stepDryRun = "dry-run"
 
 // releaseValues decrypts the values that a step needs, with one audit record for each. The returned
@@ -136,12 +137,12 @@ func (t *runner) record(ctx context.Context, r *fsm.Rotation, action, detail str
 func errFull() error {
 	return &failure{
 		permanent: true,
-		message:   "the secret has as many versions as are kept, all but one of attempts that were given up: fix the target, then put a version by hand",
+		message:   "the secret has as many versions as are kept, all but one of attempts that were abandoned: fix the target, then put a version manually",
 	}
 }
 
-// isSuperseded reports whether the state changed after the step was chosen. The caller then reads
-// it again.
+// isSuperseded reports whether err means that the rotation changed while the step was running. The
+// caller must then read the rotation again.
 func isSuperseded(err error) bool {
 	e, ok := errors.AsType[*cluster.CodeError](err)
 	return ok && e.Code == fsm.CodeSuperseded

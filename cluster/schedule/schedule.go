@@ -2,10 +2,10 @@
 // in a time zone. A schedule may be limited to windows, such as the night. A Schedule has no clock:
 // the caller passes the time.
 //
-// Daylight saving time: a cron expression with fixed hours runs exactly once on the day of a
-// transition. If the transition skips the time, it runs right after the transition. If the time
-// occurs twice, it runs only the first time. An expression with * for the hour follows elapsed time
-// instead.
+// Daylight saving time: a cron expression with fixed hours runs exactly once on the day that the
+// clocks change. If the change skips the scheduled time, the run happens right after the change. If
+// the scheduled time occurs twice, only the first occurrence counts. An expression with * for the
+// hour follows elapsed time instead.
 package schedule
 
 import (
@@ -13,7 +13,7 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	_ "time/tzdata" // all nodes need the same time zones, also in containers without any
+	_ "time/tzdata" // embed the time zone database, which containers may lack
 
 	"github.com/netresearch/go-cron"
 )
@@ -78,11 +78,11 @@ func Parse(spec Spec) (*Schedule, error) {
 	return s, nil
 }
 
-// parser reads the format of crontab(5). If an expression restricts both date and weekday, a day
-// matches if one of them does.
+// parser reads the format of crontab(5). If an expression restricts both the day of the month and
+// the day of the week, a day has to match only one of the two.
 const parser = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.Extended | cron.DowOrDom
 
-// starBit is set in a field that was written as *.
+// starBit is the bit that the cron library sets in a field that was written as *.
 const starBit = 1 << 63
 
 func (s *Schedule) parseCron(text string) error {
@@ -125,7 +125,7 @@ func (s *Schedule) Next(after time.Time) (next time.Time, ok bool) {
 	return s.nextWindow(next)
 }
 
-// nextIgnoringWindows is Next without windows.
+// nextIgnoringWindows is like Next, but ignores the schedule's time windows.
 func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 	if s.cron == nil {
 		return after.Add(s.every), true
@@ -149,13 +149,15 @@ func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 	}
 }
 
-// wallClock returns the time that the wall clock shows, as if it were UTC.
+// wallClock returns a time in UTC that has the same date and time of day as t has in its own time
+// zone.
 func wallClock(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), time.UTC)
 }
 
-// fromWallClock returns the instant at which a time zone's clock shows wall. If that happens twice,
-// it returns the first. If a transition skips wall, it returns the time of the transition.
+// fromWallClock returns the instant at which the clocks in a time zone show the given wall clock
+// time. If they show it twice, it returns the first instant. If a daylight saving transition skips
+// that time, it returns the instant of the transition.
 func fromWallClock(wall time.Time, zone *time.Location) time.Time {
 	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(),
 		wall.Nanosecond(), zone)
@@ -169,8 +171,8 @@ func fromWallClock(wall time.Time, zone *time.Location) time.Time {
 		}
 		return t
 	}
-	// A daylight saving transition skips this time. time.Date then uses the offset from either
-	// before or after the transition.
+	// This wall clock time does not exist, because a daylight saving transition skips it. time.Date
+	// may have returned a time on either side of the transition, so handle both cases.
 	if wallClock(t).After(wall) {
 		return start
 	}

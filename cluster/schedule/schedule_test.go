@@ -131,7 +131,7 @@ func TestNext(t *testing.T) {
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejects(t *testing.T) {
 	for _, c := range []struct {
 		spec Spec
 		says string

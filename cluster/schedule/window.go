@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// window is open on some weekdays, from start to end. Both are minutes since midnight of the day on
-// which the window opens.
+// window is a weekly time window in which a schedule may run. start and end are in minutes since
+// midnight of the day on which the window opens.
 type window struct {
 	days       [7]bool // weekdays on which the window opens, Sunday first
 	start, end int

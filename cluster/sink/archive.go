@@ -15,17 +15,19 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Limits on the time span and the size of an archive object. An object ends at the last checkpoint
-// within both limits, or at the first checkpoint if even that one exceeds them.
+// Limits on the time span and the size of an archive object. An object always ends at a checkpoint
+// of the audit log: the last checkpoint that keeps the object within both limits. If there is no
+// such checkpoint, the object ends at the next one and exceeds the limits.
 const (
 	objectSpan  = time.Hour
 	objectBytes = 64 << 20
 )
 
 const (
-	endLineBytes        = 256  // bytes reserved for the last line of an export
-	minRecordsToMeasure = 4096 // number of pending records at which their encoded size is first measured
-	maxOverlapScan      = 256  // maximum number of objects to scan for those that contain a given record
+	endLineBytes = 256 // bytes reserved for the last line of an export
+	// the size of the next object is not computed until this many records are waiting
+	minRecordsToMeasure = 4096
+	maxOverlapScan      = 256 // maximum number of archive objects that objectsWith examines
 )
 
 // objectStore is a write-once store for archive objects: a directory or a bucket.
@@ -34,7 +36,8 @@ type objectStore interface {
 	// ID, if any. It may call write several times.
 	put(ctx context.Context, name string, write func(io.Writer) error) (version string, err error)
 	open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error)
-	// selfTest checks that the store supports what the sink's settings require.
+	// selfTest checks that the store works, and that it supports the features that the sink is
+	// configured to use.
 	selfTest(ctx context.Context) error
 	// checkDurable returns nil only if the object is safe to rely on as the only copy of its
 	// records.
@@ -51,11 +54,13 @@ type archiver struct {
 	sink fsm.Sink
 	term *cluster.Term
 
-	measureAt    uint64    // log size at which the next object is expected to be full
+	// number of audit records at which the next object is expected to reach objectBytes
+	measureAt    uint64
 	selfTestedAt time.Time // cluster time of the last successful self-test
-	readBacks    *sync.Map // see Engine.readBacks
-	// unrecorded is an object that is stored but not yet committed to Raft. Remembering it avoids
-	// storing a duplicate, which could not be deleted until its object lock expires.
+	readBacks    *sync.Map // the last verification of each archive; points to Engine.readBacks
+	// unrecorded is an object that has been stored, but is not yet recorded in the replicated
+	// state. A retry only records it and does not store it again, because a duplicate could not be
+	// deleted until its object lock expires.
 	unrecorded *fsm.ArchiveObject
 }
 
@@ -66,15 +71,17 @@ func newArchiver(s Settings, store objectStore) (Sender, error) {
 	return &archiver{objectStore: store, sink: s.Sink, term: s.Term, readBacks: cmp.Or(s.readBacks, new(sync.Map))}, nil
 }
 
-// Send runs the self-test.
+// Send ignores the batch and runs the store's self-test. For an archiver, Send is called only to
+// test the sink.
 func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.selfTest(ctx) }
 
-// Ship implements Shipper. It prunes only when no object is due, so a damaged old object never
-// delays archiving new records.
+// Ship implements Shipper. It prunes old records only when there is no new object to store. So a
+// damaged old object, which makes pruning fail, never delays archiving.
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
-		a.unrecorded = nil // an earlier proposal with an unknown outcome did commit
+		// the object is in the replicated state, so an earlier attempt to record it succeeded
+		a.unrecorded = nil
 		return stored[0].To, nil
 	}
 	if a.unrecorded != nil && a.unrecorded.From == from {
@@ -110,7 +117,8 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 	return a.commitObject(ctx)
 }
 
-// commitObject commits the unrecorded object. Its results are those of Ship.
+// commitObject records the stored object a.unrecorded in the replicated state. It returns the same
+// results as Ship.
 func (a *archiver) commitObject(ctx context.Context) (uint64, error) {
 	o := a.unrecorded
 	if _, err := a.term.Propose(ctx, o); err != nil {
@@ -120,8 +128,9 @@ func (a *archiver) commitObject(ctx context.Context) (uint64, error) {
 	return o.To, nil
 }
 
-// objectEnd returns the sequence number at which to end the object that starts at sequence number
-// from. It returns from if the object must wait for more records.
+// objectEnd chooses where the next object ends. The object starts at sequence number `from`, and
+// the result is its exclusive end. The result equals `from` if there are not enough records for an
+// object yet.
 func (a *archiver) objectEnd(from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	latest, _ := store.LatestCheckpoint()
@@ -132,7 +141,7 @@ func (a *archiver) objectEnd(from, until uint64) (uint64, error) {
 	if err != nil {
 		return from, err
 	}
-	// The age is negative after a wrong clock was corrected.
+	// Use the absolute age, because the age is negative after cluster time has been set back.
 	now := until > 0 || a.term.Now().Sub(begins).Abs() >= objectSpan
 	if !now && latest.Size < max(a.measureAt, from+minRecordsToMeasure) {
 		return from, nil
@@ -178,7 +187,8 @@ func recordTime(store *fsm.Store, seq uint64) (time.Time, error) {
 	return time.UnixMilli(r.Time), err
 }
 
-// objectsWith returns the objects of a sink that hold a record.
+// objectsWith returns the sink's archive objects that contain the audit record with sequence number
+// seq.
 func objectsWith(store *fsm.Store, s fsm.Sink, seq uint64) (found []fsm.ArchiveObject) {
 	looked := 0
 	for o := range store.ArchiveObjects(s.ID, seq) {

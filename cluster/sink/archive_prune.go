@@ -18,19 +18,23 @@ const ActionPrune = "audit.prune"
 const (
 	selfTestInterval = 24 * time.Hour
 	pruneTimeSlice   = 5 * time.Second // time after which pruning pauses so that new objects can be stored
-	readBackValidity = time.Hour       // how long one archive's verification stays valid while waiting for the other archives
+	// how long an archive counts as verified, while pruning waits for the other archives to be
+	// verified
+	readBackValidity = time.Hour
 )
 
-// readMark records that an archive was read back and verified. It covers the records from the
-// oldest one on the nodes up to the sequence number in the below field, exclusive.
+// readMark records that an archive was read back and verified. The verified range starts at the
+// oldest record that the nodes still have, and ends just before the sequence number in the `below`
+// field.
 type readMark struct {
 	changed uint64 // value of Sink.Changed when the archive was verified
 	below   uint64
 	at      time.Time
 }
 
-// CheckLock returns an error if s is an archive whose object locks expire before the nodes prune
-// the records. keep is the retention in milliseconds; 0 means forever.
+// CheckLock returns an error if s is an archive whose object locks would expire before the nodes
+// prune the same records. The `keep` argument is how long the nodes retain records, in
+// milliseconds; 0 means forever.
 func CheckLock(s fsm.Sink, keep int64) error {
 	if s.Archive && s.LockFor <= keep {
 		return fmt.Errorf("the locks of the archive %s would expire before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
@@ -38,16 +42,17 @@ func CheckLock(s fsm.Sink, keep int64) error {
 	return nil
 }
 
-// prune deletes the audit records that are past the retention period from the nodes, one archive
-// object at a time. It verifies each object immediately before, so it never relies on a check by an
-// earlier leader. An error becomes the sink's status and raises its alert.
+// prune deletes audit records from the nodes once they are past the retention period, one archive
+// object at a time. It verifies each object right before deleting its records, so it never relies
+// on a check by an earlier leader. An error becomes the sink's status and raises its alert.
 func (a *archiver) prune(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
 			a.readBacks.Delete(a.sink.Name)
 		}
 	}()
-	// A pending resend may repair the archive, and an error here would delay it.
+	// Do not prune while records are waiting to be resent to this archive. The resend may be meant
+	// to repair the archive, and a pruning error would delay it.
 	if c := a.term.Store().SinkCursor(a.sink.Name); !a.sink.Archive || c.ResendFrom < c.ResendTo {
 		return nil
 	}
@@ -80,7 +85,8 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		return false, nil
 	}
 	defer func() {
-		if store.AuditFirst() > first { // another archive may have pruned concurrently
+		// another archive's worker may have pruned the records in the meantime
+		if store.AuditFirst() > first {
 			dropped, failed = true, nil
 		}
 	}()
@@ -130,9 +136,9 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 }
 
 // allWereReadBack reports whether every archive has been read back and verified for all sequence
-// numbers less than the given one. A damaged archive can be repaired only while the nodes still
-// have the records. If the objects of two archives end at different records, the archive whose
-// object ends first does the pruning.
+// numbers less than the given one. Pruning waits for all archives, because a damaged archive can be
+// repaired only while the nodes still have the records. If the objects of two archives end at
+// different records, the archive whose object ends first does the pruning.
 func (a *archiver) allWereReadBack(below uint64) bool {
 	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool {
 		return s.Archive && !a.wasReadBack(s, below)
@@ -146,8 +152,8 @@ func (a *archiver) wasReadBack(s fsm.Sink, below uint64) bool {
 }
 
 // checkAllSigned returns an error unless every member has signed a checkpoint of at least this
-// size. A node signs only checkpoints that are consistent with its last one, and needs the hashes
-// at that checkpoint to check it.
+// size. Before a node signs a new checkpoint, it proves that the checkpoint extends the last one
+// that it signed. Pruning past that older checkpoint would delete the hashes that the proof needs.
 func checkAllSigned(store *fsm.Store, size uint64) error {
 	latest, _ := store.LatestCheckpoint()
 	missing := slices.Clone(store.SignersAt(latest.Size))
@@ -169,7 +175,8 @@ func checkAllSigned(store *fsm.Store, size uint64) error {
 		missing[0].ID, size-1)
 }
 
-// readBack verifies an object as an auditor would, and compares it with this node's log.
+// readBack reads an object from the archive, verifies it as an auditor would, and compares it with
+// this node's audit log.
 func (a *archiver) readBack(ctx context.Context, o fsm.ArchiveObject) error {
 	store := a.term.Store()
 	trust, err := cluster.TrustAt(store, o.From)

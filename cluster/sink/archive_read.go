@@ -17,8 +17,10 @@ import (
 )
 
 const (
-	proofLeaves   = 256     // number of pruned records per subtree hash that the state keeps (fsm.Store.AuditHashes)
-	maxExportLine = 4 << 20 // maximum size in bytes
+	// after pruning, the state keeps one Merkle subtree hash for this many records
+	// (fsm.Store.AuditHashes)
+	proofLeaves   = 256
+	maxExportLine = 4 << 20 // bytes
 )
 
 // ProveArchived reads the pruned record seq from an archive. It returns the record with a verified
@@ -39,8 +41,8 @@ func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []by
 	return leaf, path, err
 }
 
-// proveFrom implements ProveArchived for one archive. It creates a separate sender, because the
-// worker's sender is in use.
+// proveFrom implements ProveArchived for one archive. It opens the archive through a new Sender,
+// because the sink's worker goroutine is using the existing one.
 func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]byte, tlog.RecordProof, error) {
 	credential, err := OpenCredential(ctx, w.term, w.sink)
 	if err != nil {

@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// enactIfDue applies a confirmed sink or retention change once its delay has passed. The new
-// setting gets its MAC only then, so an attacker who edits the disk cannot skip the delay.
+// enactIfDue applies a confirmed change to a sink or to the audit retention, once the change's
+// waiting period has passed. The MAC of the new setting is computed only at that point. So an
+// attacker who edits the disk cannot activate the setting early.
 func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
@@ -86,9 +87,10 @@ func DescribeSink(s fsm.Sink) string {
 	return b.String()
 }
 
-// credentialBind returns the AEAD associated data that binds a credential to its sink. It has two
-// fields, whereas the associated data of an audit record has three, so an attacker cannot get a
-// credential decrypted as the private part of a record.
+// credentialBind returns the AEAD associated data that binds a credential to its sink. The same key
+// also encrypts parts of audit records, but their associated data has three fields, while this has
+// two. So an attacker cannot get a credential decrypted by passing it off as part of an audit
+// record.
 func credentialBind(s fsm.Sink) []byte {
 	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
 }

@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// directory is where a sink may write. A client chooses only the relative path, and symbolic links
-// cannot escape from the allowed directory.
+// directory is the directory that a file sink writes to. The node's configuration sets the base
+// directory, and the sink's settings choose only a path inside it. Symbolic links cannot escape
+// from the base directory.
 type directory struct {
 	allowed string // base directory that the node's configuration allows
 	below   string // the sink's path, relative to the base directory
@@ -39,7 +40,8 @@ func allowedDirectory(allowed []string, path string) (d directory, err error) {
 	return d, nil
 }
 
-// root opens the directory. It does not create it: if it is missing, its disk may not be mounted.
+// root opens the directory. A missing directory is an error and is not created, because it may mean
+// that a disk is not mounted.
 func (d directory) root() (*os.Root, error) {
 	allowed, err := os.OpenRoot(d.allowed)
 	if err != nil {
@@ -100,8 +102,8 @@ type directoryStore struct {
 	term    *cluster.Term
 }
 
-// syncStep is the number of bytes written between two fsyncs. It bounds the delay of Raft log syncs
-// if the archive is on the same disk.
+// syncStep is the number of bytes written between two fsyncs of an archive object. One large fsync
+// would stall writes to the Raft log if both are on the same disk.
 const syncStep = 4 << 20
 
 // put writes to a temporary name first, so a crash leaves no partial object.
@@ -125,8 +127,8 @@ func (m directoryStore) put(_ context.Context, name string, write func(io.Writer
 	if err := root.Rename(unfinished, name); err != nil {
 		return "", err
 	}
-	// Making a file read-only on a WORM file server locks it until the time stored as its access
-	// time.
+	// Set the access time to the lock's expiry, and make the file read-only. By convention, this
+	// tells a write-once (WORM) file server to lock the file until that time.
 	return "", errors.Join(root.Chtimes(name, time.Now().Add(m.lockFor), time.Time{}), root.Chmod(name, 0o440),
 		syncDirectory(root, dir), syncDirectory(root, "."))
 }
@@ -149,7 +151,7 @@ func (m directoryStore) selfTest(ctx context.Context) error {
 	defer root.Close()
 	name := ".hizo-trial-" + rand.Text()
 	if err := root.WriteFile(name, []byte(name), 0o600); err != nil {
-		_ = root.Remove(name) // remove the empty file that a full disk leaves
+		_ = root.Remove(name) // if the disk is full, the failed write leaves an empty file behind
 		return err
 	}
 	if err := root.Remove(name); err != nil || m.term == nil {

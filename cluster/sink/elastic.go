@@ -17,8 +17,9 @@ func NewElastic(s Settings) (Sender, error) {
 	})
 }
 
-// encodeBulk uses the create action and adds @timestamp, because data streams require both. The API
-// key then needs no permission to overwrite.
+// encodeBulk encodes the lines as a bulk request. It uses the "create" action and adds @timestamp,
+// because Elasticsearch data streams require both. With "create", the API key also needs no
+// permission to overwrite documents.
 func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 	for _, l := range lines {
 		body = fmt.Appendf(body, `{"create":{"_id":%q}}`+"\n"+`{"@timestamp":%q,%s`+"\n", l.ID, l.Time.Format(lineTime),
@@ -39,15 +40,15 @@ func checkBulk(_ context.Context, a httpsResponse, lines []Line) error {
 	if json.Unmarshal(a.body, &response) != nil || len(response.Items) != len(lines) {
 		return unexpectedResponse("the bulk API")
 	}
-	var refused error
+	var rejected error
 	for _, item := range response.Items {
 		switch err := statusError(item.Create.Status); {
 		case err == nil, item.Create.Status == http.StatusConflict: // 409: an earlier attempt has stored the document
 		case errors.Is(err, ErrRejected):
-			refused = err
+			rejected = err
 		default:
 			return fmt.Errorf("a document has %w", err)
 		}
 	}
-	return refused
+	return rejected
 }

@@ -24,14 +24,15 @@ import (
 
 // Actions of the engine's audit records.
 const (
-	ActionEnact = "sink.enact" // a change of a sink or of the retention took effect
+	ActionEnact = "sink.enact" // a change to a sink or to the audit retention period took effect
 	ActionOpen  = "sink.open"  // a leader decrypted the credential of a sink
 	ActionSkip  = "sink.skip"  // a sink skipped records
 )
 
 const (
 	testTimeout = 25 * time.Second
-	// how long to wait for workers when a term ends; a write to a file server cannot be canceled
+	// stopGrace is how long to wait for the workers when leadership ends. The wait is limited
+	// because a worker may be stuck in a write to a file server, which cannot be canceled.
 	stopGrace = 5 * time.Second
 	maxError  = 500 // maximum length in bytes of an error shown to users
 )
@@ -39,14 +40,16 @@ const (
 // Config configures an Engine.
 type Config struct {
 	Kinds map[string]Kind
-	// dialer for receivers; if nil, any address is allowed
+	// Dial connects to the servers that receive the audit log. If it is nil, any address is
+	// allowed.
 	Dial           func(ctx context.Context, network, address string) (net.Conn, error)
-	Directories    []string                 // see the Settings field of the same name
-	ArchiveAllowed func(bucket string) bool // see the Settings field of the same name
-	// OpenPrivate decrypts the private part of an audit record. If it is nil, no sink receives
-	// private parts.
+	Directories    []string                 // see Settings.Directories
+	ArchiveAllowed func(bucket string) bool // see Settings.ArchiveAllowed
+	// OpenPrivate decrypts the encrypted part of an audit record. If it is nil, no sink receives
+	// those parts.
 	OpenPrivate func(*keyring.Keyring, fsm.AuditRecord) (envelope.PrivatePart, error)
-	// Second is the unit of all intervals of the engine. Tests shorten it. Default: time.Second.
+	// Second is the duration that the engine treats as one second in all its intervals. Tests
+	// shorten it to run faster. The default is time.Second.
 	Second time.Duration
 	Logger *slog.Logger
 
@@ -59,17 +62,19 @@ type Engine struct {
 	cfg Config
 	log *slog.Logger
 
-	readBacks sync.Map // maps each archive's name to its last readMark
+	readBacks sync.Map // archive name -> readMark, the result of the archive's last verification
 
-	mu      sync.Mutex
-	workers map[string]*worker // the newest worker of each sink, until it exits
+	mu sync.Mutex
+	// each sink's most recently started worker, by sink name; removed when the worker exits
+	workers map[string]*worker
 }
 
 // Status is the leader's in-memory status of a sink.
 type Status struct {
-	Cursor       fsm.SinkCursor // current position, a few seconds ahead of the replicated cursor
-	Error        string         // error of the last attempt; empty if it succeeded
-	FailingSince int64          // cluster time at which the current run of failures began, Unix milliseconds
+	// how far delivery has progressed; a few seconds ahead of the cursor in the replicated state
+	Cursor       fsm.SinkCursor
+	Error        string // error of the last delivery attempt; empty if it succeeded
+	FailingSince int64  // cluster time at which the current run of failures began, Unix milliseconds
 }
 
 // New returns an Engine. Register its RunLeaderTask with the node.
@@ -114,7 +119,8 @@ func (e *Engine) Check(s fsm.Sink, credential secret.Bytes) error {
 	return redactError(err, credential)
 }
 
-// SendTest sends one test record to a sink's receiver. The sink does not have to be in effect.
+// SendTest sends one test record to a sink's receiver. It also works for a sink that is only
+// proposed and not active yet.
 func (e *Engine) SendTest(
 	ctx context.Context, cl fsm.Cluster, s fsm.Sink, credential secret.Bytes, record fsm.AuditRecord,
 ) error {
@@ -136,7 +142,7 @@ func emptyBatch(cl fsm.Cluster) Batch {
 func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (Sender, error) {
 	kind, ok := e.cfg.Kinds[s.Kind]
 	if !ok {
-		return nil, fmt.Errorf("there is no kind of sink %q: use one of %s", s.Kind,
+		return nil, fmt.Errorf("unknown sink kind %q: use one of %s", s.Kind,
 			strings.Join(slices.Sorted(maps.Keys(e.cfg.Kinds)), ", "))
 	}
 	sender, err := kind(Settings{
@@ -150,15 +156,15 @@ func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (S
 	case s.Archive && !ships:
 		err = fmt.Errorf("a sink of the kind %s can't be read back, so it is no archive: use s3 or file", s.Kind)
 	case s.Private && (ships || e.cfg.OpenPrivate == nil):
-		err = errors.New("this sink keeps the private parts of records encrypted: leave --private out")
+		err = errors.New("this sink keeps the encrypted parts of records encrypted: leave --private out")
 	default:
 		return sender, nil
 	}
 	return nil, errors.Join(err, sender.Close())
 }
 
-// redactError truncates an error for users and logs, and removes the credential, which a receiver
-// may have echoed in its response.
+// redactError prepares an error for users and logs. It truncates the text and removes the sink's
+// credential, which the receiver may have echoed in its response.
 func redactError(err error, credential secret.Bytes) error {
 	if err == nil {
 		return nil
@@ -170,8 +176,8 @@ func redactError(err error, credential secret.Bytes) error {
 	return errors.New(strings.ToValidUTF8(text[:min(len(text), maxError)], ""))
 }
 
-// RunLeaderTask puts changes in effect when they are due, and keeps one worker running for each
-// sink while the node is unsealed.
+// RunLeaderTask applies pending changes to sinks and to the retention when they are due. It also
+// keeps one worker running for each sink while the node is unsealed.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	store, running, forged := t.Store(), make(map[string]*worker), make(map[string]bool)
 	for ctx.Err() == nil {
@@ -182,12 +188,13 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 			again = time.After(e.cfg.Second)
 		}
 		if _, err := t.Keyring(); err != nil {
-			sinks, changes = nil, nil // a sealed node keeps no credentials in memory
+			// stop all workers, so that a sealed node keeps no sink credentials in memory
+			sinks, changes = nil, nil
 		}
 		e.reconcile(ctx, t, running, sinks)
 		for _, c := range changes {
-			// Other errors are transient: the change was canceled, or the cluster cannot commit
-			// right now.
+			// Log only an invalid MAC. Other errors are transient: the change was canceled, or the
+			// cluster cannot commit right now.
 			if err := enactIfDue(ctx, t, c); errors.Is(err, keyring.ErrMAC) && !forged[c.ID] {
 				forged[c.ID] = true
 				e.log.Error("a stored record was changed outside the cluster and is not honored", "change", c.ID)
@@ -250,8 +257,8 @@ func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink) *worker
 	return w
 }
 
-// Lag returns the age, in cluster time, of the oldest record at or after sequence number next. It
-// is 0 if there is none.
+// Lag returns the age, in cluster time, of the oldest record at or after the given sequence number.
+// It is 0 if there is no such record.
 func Lag(store *fsm.Store, next uint64) time.Duration {
 	next = max(next, store.AuditFirst())
 	for r, err := range store.AuditRecords(next, min(next+1, store.AuditSize())) {

@@ -14,9 +14,10 @@ import (
 	"time"
 )
 
-// NewFile returns a sender that writes below the node's sink directories. The options are
-// directory, max-mib (default 100) and keep (number of rotated files; default 10). An archive has
-// only the option directory, and stores objects instead of a rotated file.
+// NewFile returns a sender that writes to a file in one of the directories that the node's
+// configuration allows. The options are "directory", "max-mib" (default 100) and "keep" (number of
+// rotated files; default 10). If the sink is an archive, it stores archive objects instead of a
+// rotated file, and has only the "directory" option.
 func NewFile(s Settings) (Sender, error) {
 	known := []string{"directory", "max-mib", "keep"}
 	if s.Sink.Archive {
@@ -47,7 +48,8 @@ func NewFile(s Settings) (Sender, error) {
 	}, nil
 }
 
-// onlyOptions returns the sink's options. It returns an error if any option is not listed in known.
+// onlyOptions returns the sink's options, or an error if the sink has an option that the `known`
+// argument does not list.
 func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 	options := s.Sink.Options.Map()
 	for _, name := range slices.Sorted(maps.Keys(options)) {
@@ -58,8 +60,8 @@ func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 	return options, nil
 }
 
-// rotatedFile appends JSON lines to a file, and renames it when it is full, as logrotate does. It
-// opens the file for each batch, so others may move or delete it.
+// rotatedFile appends JSON lines to a file, and renames the file when it is full, as logrotate
+// does. It reopens the file for each batch, so other programs can safely move or delete the file.
 type rotatedFile struct {
 	dir   directory
 	name  string
@@ -79,7 +81,9 @@ func (r *rotatedFile) Send(_ context.Context, b Batch) error {
 		text = append(append(text, line.Text...), '\n')
 	}
 	name := r.name
-	if b.Test { // use a separate file: tests need no second approval, so they must not rotate out real logs
+	// testing a sink needs no approval, so write to a separate file, where test records cannot push
+	// out real ones
+	if b.Test {
 		name = "hizo-audit.test.jsonl"
 	}
 	if info, err := root.Lstat(name); err == nil {
@@ -106,8 +110,8 @@ func appendLines(root *os.Root, name string, text []byte) error {
 	} else {
 		_, err = f.ReadAt(last, size-1)
 	}
-	// A crash or a full disk left a partial last line. Keep it, because log shippers reread a file
-	// that shrinks.
+	// If a crash or a full disk left a partial last line, end it with a newline. Do not truncate
+	// it, because log shippers reread a file that shrinks.
 	if last[0] != '\n' {
 		text = append([]byte{'\n'}, text...)
 	}
@@ -118,7 +122,7 @@ func appendLines(root *os.Root, name string, text []byte) error {
 }
 
 // rotate renames NAME to NAME.1, NAME.1 to NAME.2, and so on. It stops at the first unused number,
-// so a retry loses no file.
+// so repeating an interrupted rotation loses no file.
 func rotate(root *os.Root, name string, keep int) error {
 	names := []string{name}
 	for i := 1; i <= keep; i++ {

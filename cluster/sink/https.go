@@ -11,20 +11,22 @@ import (
 	"strings"
 )
 
-// maxBodyBytes limits requests and responses. Loki rejects a much larger request with 429 at every
-// attempt.
+// maxBodyBytes is the maximum body size of requests and responses. The limit is low because Loki
+// always rejects much larger requests, with status 429.
 const maxBodyBytes = 1 << 20
 
 // httpsProtocol describes how one kind of receiver accepts batches by POST.
 type httpsProtocol struct {
-	path        string   // default path, used if the URL has none
-	contentType string   // Content-Type of requests
-	scheme      string   // scheme of the Authorization header
-	options     []string // options in addition to url, ca, cert and user
+	path        string // default path, used if the URL has none
+	contentType string // Content-Type of requests
+	scheme      string // scheme of the Authorization header
+	// names of the sink options that this protocol accepts besides url, ca, cert and user
+	options []string
 
 	encode func(b Batch, lines []Line) ([]byte, error)
 	// check returns nil if the response confirms that all lines were accepted. Its errors must not
-	// quote the response, which may echo the token or the private part of a record.
+	// quote the response, which may echo the token or the decrypted content of a record's encrypted
+	// part.
 	check func(ctx context.Context, a httpsResponse, lines []Line) error
 }
 
@@ -130,8 +132,8 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 	return httpsResponse{response.StatusCode, body}, err
 }
 
-// statusError returns nil for 2xx, and wraps ErrRejected if the status blames the content of the
-// request.
+// statusError converts an HTTP status to an error, or to nil for 2xx. The error wraps ErrRejected
+// if the status means that the request body is invalid or too large.
 func statusError(status int) error {
 	switch {
 	case status/100 == 2:

@@ -19,7 +19,7 @@ var errLokiBehind = fmt.Errorf("%w, because they are too far behind the newest o
 //	app="hizo-status"  heartbeats and tests; in the first stream they would make Loki reject the backlog after an outage
 type lokiSender struct {
 	httpsSender
-	app string // app label of the current request
+	app string // value of the Loki label "app" for the request being sent
 }
 
 // NewLoki returns a sender for Loki's push API. Its options are url, ca, cert, user and tenant.
@@ -61,7 +61,8 @@ func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	switch {
 	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no error codes, so match the text
 		return errLokiBehind
-	case a.status/100 == 2 && a.status != http.StatusNoContent: // status 260 means that Loki drops this tenant's lines
+	// Loki returns 204 when it stores lines; status 260, for example, means that it dropped them
+	case a.status/100 == 2 && a.status != http.StatusNoContent:
 		return fmt.Errorf(
 			"status %d, but Loki returns 204 when it stores lines; check option url and the tenant's limits", a.status)
 	}

@@ -31,9 +31,9 @@ type endpoint struct {
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// newEndpoint parses the options url, ca and cert, and rejects all others except those listed in
-// the parameter more. The sink's credential holds the PEM private key for cert, a token, or the key
-// followed by the token.
+// newEndpoint parses the sink options url, ca and cert. It rejects all other options, except those
+// listed in the `more` argument. The sink's credential is a token, the PEM private key for the cert
+// option, or that key followed by a token.
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
 	known := append([]string{"url", "ca", "cert"}, more...)

@@ -172,8 +172,8 @@ func TestConformance(t *testing.T) {
 				}
 			}
 
-			// An outage must not be reported as ErrRejected. Only syslog returns ErrLost, and only
-			// once. Duplicates are allowed afterward.
+			// An outage must not be reported as ErrRejected. Only the syslog sender returns
+			// ErrLost, and only once. After the outage, the receiver may get duplicates.
 			expectSend(t, sender, sampleBatch(1), map[bool]string{true: "lost", false: "again"}[kind == "syslog"])
 			expectSend(t, sender, sampleBatch(1), "again")
 			r.Start(t)

@@ -14,7 +14,7 @@ import (
 
 const (
 	relpWindow      = 500  // maximum number of commands in flight; their responses must fit in the socket buffer
-	relpMaxResponse = 4096 // maximum size in bytes
+	relpMaxResponse = 4096 // bytes
 	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
 
@@ -38,7 +38,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 	return s.withConnection(ctx, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
-			// not wrapped, so never ErrRejected: no record caused this error
+			// Do not wrap err. It may be ErrRejected, which would make the engine blame a record
+			// for the failure.
 			return fmt.Errorf("open a RELP session: %s", err.Error())
 		}
 		for window := range slices.Chunk(b.Lines(), relpWindow) {
@@ -50,8 +51,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 				return err
 			}
 		}
-		// All records are acknowledged. The clean shutdown only avoids errors in the receiver's
-		// log.
+		// The receiver has acknowledged all records, so errors no longer matter. Close the session
+		// cleanly only to keep errors out of the receiver's log.
 		_ = session.call("close", nil)
 		_ = conn.CloseWrite()
 		return nil

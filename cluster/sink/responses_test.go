@@ -165,7 +165,7 @@ func TestSyslogDetectsRejectedCertificate(t *testing.T) {
 	})
 }
 
-func TestSplunkRefusesAfterFiveMinutesOf500(t *testing.T) {
+func TestSplunkRejectsAfterFiveMinutesOf500(t *testing.T) {
 	withFakeReceiver(t, "splunk", respondWith(func(_ *http.Request, body string) (int, string) {
 		if strings.Contains(body, `"seq":42`) {
 			return 500, ""
@@ -224,7 +224,7 @@ func TestLokiGetsLateRecordsAndHeartbeatsInOtherStreams(t *testing.T) {
 	}, "user", "u", "tenant", "team")
 }
 
-func TestWrongNetworkSettingsAreRefused(t *testing.T) {
+func TestWrongNetworkSettingsAreRejected(t *testing.T) {
 	for _, c := range []struct{ kind, url, option, value, credential, want string }{
 		{"https", "http://h", "", "", "", "must begin with https://"},
 		{"syslog", "h:514", "", "", "", "must begin with tls://"},

@@ -29,7 +29,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// selfTestLock is how long the self-test's object is locked. S3 allows 15 minutes of clock skew.
+// selfTestLock is how long the self-test's object is locked. It must exceed the 15 minutes of clock
+// skew that S3 allows.
 const selfTestLock = 20 * time.Minute
 
 // bucket stores objects in an S3-compatible store.
@@ -59,12 +60,13 @@ func NewS3(s Settings) (Sender, error) {
 	if err := s3utils.CheckValidBucketName(b.name); err != nil {
 		return nil, fmt.Errorf("option bucket: %w", err)
 	}
-	if strings.Contains(b.prefix, "..") { // a proxy may resolve ".." to another bucket
+	// an HTTP proxy could resolve ".." in the URL and reach another bucket
+	if strings.Contains(b.prefix, "..") {
 		return nil, errors.New(`option prefix can't contain ".."`)
 	}
-	// One user with the SecurityEngineer role can create the Auditor who proposes a sink, so
-	// approval alone is not enough. A bucket that may hold the only copy of a record must also be
-	// allowed in the node's configuration.
+	// An archive bucket may hold the only copy of a record, so the node's configuration must also
+	// allow the bucket. Two-person approval of the sink is not enough here. A single user with the
+	// SecurityEngineer role could create an Auditor account, and then act as both persons.
 	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil &&
 		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
@@ -97,8 +99,8 @@ func NewS3(s Settings) (Sender, error) {
 	return newArchiver(s, b)
 }
 
-// accessKey parses a credentials file. The library's parser is unsafe for files from clients,
-// because the format can name a program to run.
+// accessKey parses an AWS credentials file. It does not use the S3 library's parser, which would
+// run any program named in the file. That is unsafe, because the file comes from a client.
 func accessKey(file string) (*credentials.Credentials, error) {
 	const id, key = "aws_access_key_id", "aws_secret_access_key"
 	values := map[string]string{}
@@ -146,7 +148,8 @@ func (b *bucket) putLocked(
 	return info.VersionID, b.describeError("put "+name, err)
 }
 
-// open reads by version ID, because a lock does not prevent a newer version from hiding the object.
+// open reads an object by its version ID. An object lock protects only that version, and anyone
+// with write access could store a newer version under the same name.
 func (b *bucket) open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
 	r, _, _, err := b.client.GetObject(ctx, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
 	return r, b.describeError("get the object", err)
@@ -183,9 +186,10 @@ type objectLock struct {
 	Code            string // S3 error code, set only in an error response
 }
 
-// retention calls GetObjectRetention directly. The library's method rejects the root element of
-// versitygw's response, and versitygw's HeadObject shows no lock once the key has a newer version
-// (findings/s3-lock-of-older-version.sh).
+// retention reads an object's lock with a hand-built GetObjectRetention request, because the S3
+// library's methods do not work with the versitygw server. The library's GetObjectRetention rejects
+// the XML root element that versitygw returns. With HeadObject, versitygw shows no lock once the
+// object has a newer version (findings/s3-lock-of-older-version.sh).
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
 	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock,
 		url.Values{"retention": {""}, "versionId": {o.Version}})
@@ -281,8 +285,8 @@ func (b *bucket) putTestObject(ctx context.Context, lockFor time.Duration) (o fs
 	return o, err
 }
 
-// expectDenied returns nil if the store denied an operation. Stores use different status codes for
-// that.
+// expectDenied returns nil if the error of an S3 operation shows that the store denied it.
+// Depending on the store, a denial has status 400 or 403.
 func (b *bucket) expectDenied(what string, response error) error {
 	switch status := minio.ToErrorResponse(response).StatusCode; {
 	case response == nil:

@@ -1,8 +1,9 @@
 // Package sink streams the audit log to SIEMs and archives: files, syslog, HTTPS, OTLP and S3.
 //
-// The leader runs one worker per sink. A worker reads records from the state, passes them to a
-// Sender, and advances the sink's replicated cursor a few seconds later. After a crash the next
-// leader resumes at the cursor, so delivery is at least once. Requests never wait for a worker.
+// A sink is one such destination. The leader runs one worker per sink. A worker reads audit records
+// from the replicated state and passes them to a Sender. A few seconds later it commits its
+// position in the log, the sink's cursor. After a crash the next leader resumes at the cursor, so
+// delivery is at least once. Client requests never wait for a worker.
 package sink
 
 import (
@@ -18,13 +19,13 @@ import (
 )
 
 // Kind creates the sender for one kind of sink. It validates the settings and rejects unknown
-// options. It must not contact the receiver or write anything, because it is also used to validate
-// proposals.
+// options. It must not contact the receiver or write anything, because it is also called to
+// validate sinks that are not approved yet.
 type Kind func(Settings) (Sender, error)
 
 // Settings is the input for creating a sender.
 type Settings struct {
-	Sink       fsm.Sink     // the sink, with a verified MAC; Sink.Options.Map() returns its options
+	Sink       fsm.Sink     // the sink's stored settings; their MAC has been verified
 	Credential secret.Bytes // the content of --credential-file, or empty; wiped after Close
 
 	// Dial must be used for all connections. It blocks addresses that the node's configuration does
@@ -33,14 +34,14 @@ type Settings struct {
 	// Directories are the absolute paths below which the node's configuration lets sinks write
 	// files.
 	Directories []string
-	// Term gives a Shipper access to the state and the log. It is nil while a proposal is validated
-	// or tested.
+	// Term gives a Shipper access to the replicated state and lets it commit records. It is nil if
+	// the sender is created only to validate or test a sink.
 	Term *cluster.Term
 	// ArchiveAllowed reports whether a bucket, given as https://HOST[:PORT]/BUCKET, is allowed as
-	// an archive. If it is nil, all are.
+	// an archive. If the function is nil, every bucket is allowed.
 	ArchiveAllowed func(bucket string) bool
 
-	readBacks *sync.Map // see Engine.readBacks
+	readBacks *sync.Map // the last verification of each archive; points to Engine.readBacks
 }
 
 // Sender delivers batches to one receiver. It is used by one goroutine, and must stay usable after
@@ -53,39 +54,44 @@ type Sender interface {
 	Close() error
 }
 
-// Shipper is a Sender that reads the log itself, because it chooses its own object boundaries. Its
-// Send is called only for tests.
+// Shipper is a Sender that reads the audit log itself instead of being given batches, so that it
+// can decide which records go into each stored object. Its Send method is called only when a user
+// tests the sink.
 type Shipper interface {
-	// Ship stores records starting at sequence number from, and returns the sequence number of the
-	// first record that it has not stored. It returns from if nothing is due yet. The parameter
-	// until is 0, or the end of a range to resend; in that case Ship does not wait for more
-	// records, and may store records past the range. After a failover, Ship may be asked to store
-	// records that are already stored.
+	// Ship stores records starting at the sequence number `from`, and returns the sequence number
+	// of the first record that it has not stored. If nothing is due yet, it returns `from`. After a
+	// failover, Ship may be asked to store records that are already stored.
+	//
+	// The `until` argument is 0, or the end of a range to resend. For a resend, Ship does not wait
+	// for more records, and may store records past the range.
 	Ship(ctx context.Context, from, until uint64) (next uint64, err error)
 }
 
 // Batch is the unit of delivery to a receiver. It has either audit records or a checkpoint.
 type Batch struct {
 	Cluster string   // the cluster's id, in hex
-	Origin  string   // the name of the log, as in checkpoints; a restore changes it
+	Origin  string   // the audit log's name, as it appears in checkpoints; changes when a backup is restored
 	Records []Record // oldest first
-	// the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
+	// Checkpoint is the newest checkpoint of the audit log, sent as a heartbeat. It contains the
+	// number of records in the log, so the receiver can tell whether it is missing any.
 	Checkpoint *fsm.Checkpoint
-	Time       int64 // time of the heartbeat, Unix milliseconds; an idle cluster's checkpoint is older
+	Time       int64 // when the heartbeat was sent, in Unix milliseconds; the checkpoint may be older
 	Test       bool  // set by `hizo audit sink test`; Records then has only the audit record of that command
 }
 
 // Record is an audit record for a receiver.
 type Record struct {
 	fsm.AuditRecord
-	Part envelope.PrivatePart // address, reason and claims; empty unless the sink has Private set
+	// the record's encrypted part (address, reason and claims), decrypted; empty unless
+	// Sink.Private is set
+	Part envelope.PrivatePart
 }
 
 var (
 	// ErrRejected means that the receiver will never accept this batch, because of its content or
 	// size. The engine splits the batch, and skips a record that is rejected on its own.
 	ErrRejected = errors.New("the receiver rejects the records")
-	// ErrLost means that the receiver may have lost batches that it had accepted. The engine
-	// resends the last minute.
+	// ErrLost means that the receiver may have lost batches that it had accepted. The engine then
+	// resends the records that it sent in the last minute.
 	ErrLost = errors.New("the receiver may have lost records")
 )

@@ -14,15 +14,17 @@ import (
 
 const (
 	hecAckTimeout = 2 * time.Minute // an unacknowledged batch is resent after this long
-	// how long status 500 is retried; it can mean a full queue or a downstream rejection
+	// hecRejectedAfter is how long a batch that gets HTTP status 500 is retried before it counts as
+	// rejected. Splunk returns 500 both when its queue is full, which is temporary, and when a
+	// later stage rejects the data.
 	hecRejectedAfter = 5 * time.Minute
 	hecPath          = "/services/collector"
 )
 
 type splunkSender struct {
 	httpsSender
-	// failing maps Line.ID to the time of its first status 500, so that the halves of a split batch
-	// do not wait again.
+	// failing maps Line.ID to the time when the line first got HTTP status 500. The time is kept
+	// per line, so that the halves of a split batch do not have to wait for hecRejectedAfter again.
 	failing map[string]time.Time
 }
 
@@ -79,8 +81,8 @@ func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line)
 	return h.awaitAck(ctx, *response.AckID)
 }
 
-// failsForLong records a status 500, and reports whether the first line has been failing for
-// hecRejectedAfter.
+// failsForLong notes that the lines got HTTP status 500. It reports whether the first of them has
+// been failing for at least hecRejectedAfter.
 func (h *splunkSender) failsForLong(lines []Line) bool {
 	if len(h.failing) > 10_000 { // bound the map: entries for skipped records and heartbeats are not deleted elsewhere
 		clear(h.failing)

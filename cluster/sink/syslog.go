@@ -12,12 +12,14 @@ import (
 	"time"
 )
 
-// rsyslog checks the client's name after the handshake, and closes the connection cleanly if the
-// name is not permitted. That looks like the end of an accepted batch. So the sender periodically
-// waits before writing, to see whether the connection stays open.
+// rsyslog checks the client's name after the TLS handshake, and closes the connection cleanly if
+// the name is not permitted. A clean close is also how it acknowledges a batch. To tell the two
+// apart, the sender waits for syslogAdmitWait before writing, and checks that the connection stays
+// open. It repeats this check once syslogAdmitFor has passed.
 const (
 	syslogAdmitWait = 500 * time.Millisecond
-	syslogAdmitFor  = 30 * time.Second // shorter than the one minute of records that the engine resends after ErrLost
+	// must be under one minute, because the engine resends only the last minute after ErrLost
+	syslogAdmitFor = 30 * time.Second
 )
 
 // syslogSender uses one connection per batch, because a clean close is the only acknowledgment that
@@ -25,7 +27,7 @@ const (
 type syslogSender struct {
 	*endpoint
 	failing  bool      // ErrLost has already been returned for the current outage
-	admitted time.Time // when a connection last stayed open for syslogAdmitWait
+	admitted time.Time // when the receiver last passed the check that it keeps a new connection open
 }
 
 // NewSyslog returns a sender of RFC 5424 messages over TLS (RFC 5425). Its options are url
@@ -44,16 +46,16 @@ func (s *syslogSender) Send(ctx context.Context, b Batch) error {
 	err := s.withConnection(ctx, func(conn *tls.Conn) error { return s.write(conn, b) })
 	first := !s.failing
 	if s.failing = err != nil; s.failing && first && !b.Test {
-		// A receiver that is shutting down closes connections cleanly, even if it has not stored
-		// their messages.
+		// Earlier batches may be lost too. A receiver that is shutting down closes connections
+		// cleanly, even if it has not stored their messages.
 		return fmt.Errorf("%w; %w", err, ErrLost)
 	}
 	return err
 }
 
 func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
-	// Keep reading. With unread session tickets, closing resets the connection, and the receiver
-	// drops the last records.
+	// Read and discard whatever the receiver sends, such as TLS session tickets. Closing a
+	// connection with unread data resets it, and the receiver then drops the last records.
 	ended := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(io.Discard, conn)
@@ -87,9 +89,10 @@ func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 	return <-ended
 }
 
-// syslogMessage follows RFC 5424 section 6, with the facility "log audit" and the severity
-// "informational". The host name identifies the cluster, so that every node sends the same bytes.
-// There is no structured data, because default output formats drop it.
+// syslogMessage formats a line as in RFC 5424 section 6, with the facility "log audit" and the
+// severity "informational". The host name identifies the cluster and not the node, so that every
+// node sends the same bytes. The STRUCTURED-DATA field is unused, because receivers drop it by
+// default.
 func syslogMessage(cluster string, l Line) []byte {
 	return fmt.Appendf(nil, "<110>1 %s hizo-%.8s hizo - audit - %s", l.Time.Format(lineTime), cluster, l.Text)
 }
@@ -111,7 +114,8 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 	return e, nil
 }
 
-// withConnection calls use with a new connection, and closes it when use returns or ctx is done.
+// withConnection opens a TLS connection and passes it to the `use` callback. It closes the
+// connection when the callback returns or ctx is done.
 func (e *endpoint) withConnection(ctx context.Context, use func(*tls.Conn) error) error {
 	opening, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
@@ -122,8 +126,8 @@ func (e *endpoint) withConnection(ctx context.Context, use func(*tls.Conn) error
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
 	if tcp, ok := raw.(*net.TCPConn); ok {
-		// With the default buffer size, megabytes that the receiver never saw would count as
-		// written.
+		// Use a small send buffer. With the default size, the kernel would accept megabytes of
+		// writes even if the receiver has stopped reading.
 		if err := tcp.SetWriteBuffer(64 << 10); err != nil {
 			return err
 		}

@@ -15,20 +15,22 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// maxLineBytes leaves room for a syslog header within 8,000 bytes. By default, rsyslog splits
-// messages larger than 8,096 bytes.
+// maxLineBytes is the maximum length of a line. With the syslog header, a message stays under 8,000
+// bytes. By default, rsyslog splits messages larger than 8,096 bytes.
 const maxLineBytes = 7800
 
 // lineTime is the timestamp layout. It has millisecond precision like audit records; RFC 5424
 // allows at most six fractional digits.
 const lineTime = "2006-01-02T15:04:05.000Z"
 
-// Line is the text form of a record or a heartbeat (docs/audit-receivers.md). A record gives the
-// same bytes on every node and at every attempt, so that receivers can drop duplicates.
+// Line is the text form of an audit record or a heartbeat (docs/audit-receivers.md). A record
+// always encodes to the same bytes, on every node and in every retry, so that receivers can drop
+// duplicates.
 type Line struct {
 	Text []byte    // one JSON object of at most 7,800 bytes, without any line break
 	Time time.Time // timestamp in UTC
-	ID   string    // identifier that stays unique even after a restore reuses sequence numbers
+	// unique ID of the line; unlike a sequence number, it is not reused after a backup is restored
+	ID string
 }
 
 // lineHead has the fields that every line starts with.
@@ -53,8 +55,8 @@ type recordLine struct {
 	Address   string   `json:"client_address,omitempty"`
 	Reason    string   `json:"reason,omitempty"`
 	Request   string   `json:"request_id,omitempty"`
-	// Claims are NAME=VALUE strings. As a JSON object, they would let clients create arbitrary
-	// fields in the receiver's search index.
+	// Claims is a list of NAME=VALUE strings. A JSON object would let clients create arbitrary
+	// fields in the receiver's search index, because clients choose the names.
 	Claims []string `json:"claims,omitempty"`
 	Hash   string   `json:"hash"`
 	Cut    []string `json:"cut,omitempty"` // names of the fields that were shortened
@@ -110,8 +112,8 @@ func (r Record) line(cluster string) Line {
 	return Line{Text: text, Time: at, ID: fmt.Sprintf("%s-%d-%x", cluster, r.Seq, hash[:8])}
 }
 
-// halveLongest truncates only the longest field, so that a client cannot push its own name out of
-// the line with a long reason.
+// halveLongest halves the longest field, to shorten a line that is too long. Other fields stay
+// intact, so a client cannot hide its name by sending a very long reason.
 func (l *recordLine) halveLongest() {
 	type field struct {
 		name  string
@@ -132,7 +134,8 @@ func (l *recordLine) halveLongest() {
 	}
 }
 
-// oneLine encodes strings, numbers and structs of them as one line of JSON. That cannot fail.
+// oneLine encodes v as one line of JSON. Callers pass only strings, numbers and structs of them, so
+// encoding cannot fail.
 func oneLine(v any) []byte {
 	text, _ := json.Marshal(v)
 	// U+0085 is the only line break that the JSON encoder does not escape

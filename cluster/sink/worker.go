@@ -17,18 +17,19 @@ import (
 
 const (
 	batchRecords = 500
-	batchSize    = 256 << 10 // batch limit in bytes of the records' text fields, before encoding
+	batchSize    = 256 << 10 // maximum size of a batch, in bytes of the records' text fields before encoding
 	sendTimeout  = 3 * time.Minute
 	shipTimeout  = 10 * time.Minute
-	gapsInRecord = 100 // maximum number of ranges in one sink.skip audit record
+	gapsInRecord = 100 // maximum number of skipped ranges that one sink.skip audit record lists
 )
 
 // Intervals of a worker, in seconds (units of Config.Second).
 const (
-	saveEvery      = 5 // cursor save interval; a sink adds at most 12 Raft log records a minute
+	// minimum time between saves of the cursor; limits each sink to 12 Raft log entries a minute
+	saveEvery      = 5
 	heartbeatEvery = 60
 	maxBackoff     = 60
-	rewindBy       = 60 // period to resend after ErrLost
+	rewindBy       = 60 // after ErrLost, everything that was sent within this period is sent again
 )
 
 // worker sends audit records to one sink during one leadership term.
@@ -41,13 +42,14 @@ type worker struct {
 	status atomic.Pointer[Status]
 
 	// The following fields are used only by the goroutine that executes run.
-	credential    secret.Bytes
-	sender        Sender
-	cursor, saved fsm.SinkCursor // current position, and the position last replicated
+	credential secret.Bytes
+	sender     Sender
+	// the current position in the audit log, and the last one saved in the replicated state
+	cursor, saved fsm.SinkCursor
 	savedAt       time.Time
 	heartbeatAt   time.Time
 	recent        []sentFrom      // cursor positions of the batches sent in the last minute, oldest first
-	skipped       []fsm.AuditSpan // skipped ranges that are not audited yet
+	skipped       []fsm.AuditSpan // ranges of skipped records that no sink.skip audit record reports yet
 }
 
 // sentFrom is the cursor position before a batch was sent.
@@ -59,7 +61,8 @@ type sentFrom struct {
 func (w *worker) run(ctx context.Context) {
 	defer func() {
 		if w.sender != nil {
-			_ = w.sender.Close() // a close error loses nothing: the cursor covers only what Send confirmed
+			// safe to ignore: the cursor advances only past records that Send has confirmed
+			_ = w.sender.Close()
 		}
 		w.credential.Wipe()
 	}()
@@ -76,7 +79,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		w.publishStatus(err)
-		pause := second / 4 // poll, so that records accumulate and commits need not wake the worker
+		pause := second / 4 // poll for new records, so that they accumulate into batches
 		if err != nil {
 			pause, backOff = backOff, min(2*backOff, maxBackoff*second)
 		} else if backOff = second; more {
@@ -89,8 +92,8 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// step sends one batch of new records, one batch of a range to resend, and the heartbeat if it is
-// due. more reports whether further records are pending.
+// step sends up to three things: a batch of new records, a batch of records that must be resent,
+// and the heartbeat if it is due. The `more` result reports whether further records are waiting.
 func (w *worker) step(ctx context.Context) (more bool, err error) {
 	if err := w.openSender(ctx); err != nil {
 		return false, err
@@ -122,8 +125,8 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 	return more, err
 }
 
-// seedRewindWindow treats the records of the last minute as just sent, because it is unknown when
-// the previous leader sent them.
+// seedRewindWindow marks the audit records of the last minute as just sent, so that rewind resends
+// them too. The previous leader may have sent them, and this node does not know when.
 func (w *worker) seedRewindWindow() {
 	store := w.term.Store()
 	spans, err := store.AuditSpans(store.Time()-(rewindBy*w.engine.cfg.Second).Milliseconds(), 0)
@@ -164,7 +167,7 @@ func (w *worker) openSender(ctx context.Context) (err error) {
 }
 
 // advance sends one batch starting at *next, and moves *next past the records that the receiver
-// accepted. The parameter until is the end of a range to resend, or 0 for new records.
+// accepted. The `until` argument is the end of a range to resend, or 0 for new records.
 func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more bool, err error) {
 	first, end := w.term.Store().AuditFirst(), until
 	if until == 0 {
@@ -172,8 +175,10 @@ func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more 
 	}
 	shipper, ships := w.sender.(Shipper)
 	if first = min(first, end); *next < first {
-		// Pruned records do not count as skipped for a new sink, or for an archive, whose saved
-		// cursor may lag behind its objects.
+		// The records with sequence numbers below `first` were pruned before this sink sent them,
+		// so report them as skipped. There are two exceptions. A new sink (*next == 0) never needed
+		// them. An archive must have stored them before they could be pruned, even if its cursor
+		// lags behind.
 		if *next > 0 && !w.sink.Archive {
 			w.skip(*next, first)
 		}
@@ -222,9 +227,10 @@ func (w *worker) readBatch(from, to uint64) (records []Record, err error) {
 	return records, nil
 }
 
-// deliver sends records in order. It bisects a rejected batch until it has isolated the rejected
-// record. It skips that record only if the receiver accepts a heartbeat and then rejects the record
-// again. Otherwise the receiver is full or misconfigured.
+// deliver sends records in order. If the receiver rejects a batch, deliver bisects it to find the
+// rejected record. It then sends a heartbeat to test the receiver. It skips the record only if the
+// receiver accepts the heartbeat and rejects the record again. A receiver that also rejects the
+// heartbeat is full or misconfigured, so no record is skipped.
 func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) error {
 	for n, probed := len(records), false; len(records) > 0; {
 		n = min(n, len(records))
@@ -247,7 +253,9 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 					redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
-				w.cursor.Skipped++ // count only: auditing this skip would produce another rejected record, endlessly
+				// only count it: auditing this skip would add yet another sink.skip record, and so
+				// on forever
+				w.cursor.Skipped++
 			} else {
 				w.skip(*next, *next+1)
 			}
@@ -266,10 +274,10 @@ func (w *worker) skip(from, to uint64) {
 	w.skipped = append(w.skipped, fsm.AuditSpan{From: from, To: to})
 }
 
-var errNoCheckpoint = errors.New("there is no checkpoint yet")
+var errNoCheckpoint = errors.New("no checkpoint has been signed yet")
 
-// heartbeat sends the newest checkpoint, which lets a receiver detect that the end of the log is
-// missing.
+// heartbeat sends the newest checkpoint of the audit log, which lets the receiver detect whether it
+// is missing the latest records.
 func (w *worker) heartbeat(ctx context.Context) error {
 	checkpoint, ok := w.term.Store().LatestCheckpoint()
 	if !ok {
@@ -295,8 +303,8 @@ func (w *worker) send(ctx context.Context, b Batch) error {
 	return w.sender.Send(ctx, b)
 }
 
-// saveCursor replicates the cursor if it has moved, at most once per saveEvery. It audits skipped
-// records first.
+// saveCursor saves the cursor in the replicated state if it has moved, at most once per saveEvery.
+// Before that, it writes audit records that list the ranges of skipped records.
 func (w *worker) saveCursor(ctx context.Context) error {
 	if w.cursor == w.saved || !w.hasElapsed(w.savedAt, saveEvery) {
 		return nil
@@ -318,13 +326,15 @@ func (w *worker) saveCursor(ctx context.Context) error {
 	switch {
 	case err == nil:
 		w.saved, w.savedAt = w.cursor, time.Now()
-	case result.Code != fsm.CodeConflict: // a conflict means a new range to resend, which the next step picks up
+	// a conflict means that a user requested a resend; the next call of step loads that request
+	case result.Code != fsm.CodeConflict:
 		return fmt.Errorf("save the cursor: %w", err)
 	}
 	return nil
 }
 
-// publishStatus publishes the status, and logs when a sink starts failing or recovers.
+// publishStatus updates the status that Engine.Statuses returns, and logs when the sink starts
+// failing or recovers.
 func (w *worker) publishStatus(err error) {
 	before, now := w.status.Load(), &Status{Cursor: w.cursor}
 	switch {

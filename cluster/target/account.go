@@ -19,8 +19,8 @@ var defaultPorts = map[string]string{
 	"ldaps": "636",
 }
 
-// Endpoints lists the servers in the options. It does not include servers that a target discovers
-// by itself.
+// Endpoints returns the server addresses that a target's options name. Servers that the target
+// discovers at run time are not included.
 func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 	if kind == "ldap" && config["tls"] != "disable" && config["starttls"] != "yes" {
 		kind = "ldaps"
@@ -33,7 +33,9 @@ func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 			} else if host, port, err := net.SplitHostPort(e.host); err == nil {
 				e = Endpoint{host, port}
 			}
-			if option == "sentinels" { // one sentinel can monitor several masters, so include the master's name
+			// one Redis Sentinel can monitor several deployments, so add the master's name to tell
+			// them apart
+			if option == "sentinels" {
 				e.port += "/" + config["master"]
 			}
 			if e.host != "" {
@@ -71,15 +73,15 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether the attempt would change the account stored in admin, which is the value
-// of an admin secret for the same server. config holds the rotation options of that admin secret,
-// or is nil.
+// Changes reports whether the attempt would change the password of an administrator account on the
+// same server. The `admin` argument holds that administrator's credentials. The `config` argument
+// holds the options with which those credentials are rotated, or is nil.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true
 	}
 	if a.Config["description"] != "" && a.Config["accounts"] == "" {
-		return false // rotating a user's API keys leaves the user's password unchanged
+		return false // this attempt rotates API keys, which does not change any password
 	}
 	return AdminLogin(admin).IsSet() && intersect(accountNames(a.Old, a.Config), accountNames(admin, config))
 }
@@ -90,8 +92,8 @@ func accountNames(v Value, config map[string]string) []string {
 	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
 }
 
-// holds reports whether part is a nonempty subset of v: every field of part has the same value in
-// v.
+// holds reports whether v contains every field of the `part` argument, with the same value. It
+// returns false if `part` is empty.
 func holds(v, part Value) bool {
 	for name, b := range part {
 		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {

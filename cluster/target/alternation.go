@@ -5,9 +5,10 @@ import (
 	"slices"
 )
 
-// PasswordServer is a server that holds one password per account, and has no conditional updates.
+// PasswordServer is a server that stores one password per account, and cannot make a change
+// conditional on the current state.
 type PasswordServer interface {
-	// VerifyLogin returns nil if the server accepts the credentials in v, and ErrRefused if they
+	// VerifyLogin returns nil if the server accepts the credentials in v, and ErrRejected if they
 	// are wrong. Any other error is inconclusive.
 	VerifyLogin(ctx context.Context, v Value) error
 	// Grant sets the password in v for the account in v.
@@ -24,8 +25,9 @@ type Alternation struct {
 	Server PasswordServer
 }
 
-// CheckNotAdmin returns an error if the rotation would revoke the administrator's password, unless
-// the secret being rotated is the admin secret itself.
+// CheckNotAdmin returns an error if the rotation would revoke the password of the administrator
+// account that performs it. That is allowed only when the administrator's own secret is being
+// rotated.
 func (t Alternation) CheckNotAdmin() error {
 	where := t.Attempt.Config[OptionAdmin]
 	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
@@ -44,14 +46,15 @@ func (t Alternation) CheckNotAdmin() error {
 	return nil
 }
 
-// VerifyOld logs in with the current value, unless there is none or the attempt is a reset.
+// VerifyOld checks that the server accepts the secret's current value. It does nothing if there is
+// no current value, or if the attempt is a reset (`hizo rotation run --reset`).
 func (t Alternation) VerifyOld(ctx context.Context) error {
 	if t.Attempt.Old == nil || t.Attempt.Reset {
 		return nil
 	}
 	err := t.Server.VerifyLogin(ctx, t.Attempt.Old)
-	if IsRefused(err) {
-		return PermanentIfRefused(t.Transient(ErrRefused,
+	if IsRejected(err) {
+		return PermanentIfRejected(t.Transient(ErrRejected,
 			"the server rejects the current value of the secret: store the right one with `hizo secret put`, or use `hizo rotation run --reset`"))
 	}
 	return err
@@ -68,8 +71,8 @@ func (t Alternation) Apply(ctx context.Context) error {
 // VerifyNew logs in with the new credentials, so that Retire never revokes the only valid ones.
 func (t Alternation) VerifyNew(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
-	if IsRefused(err) {
-		return t.Transient(ErrRefused, "the server no longer accepts the new value, so the old one is not revoked")
+	if IsRejected(err) {
+		return t.Transient(ErrRejected, "the server no longer accepts the new value, so the old one is not revoked")
 	}
 	return err
 }
@@ -105,7 +108,7 @@ func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	valid, err := t.IsValid(ctx, v)
 	if valid {
 		return t.Transient(nil,
-			"the server still accepts the value that should have been revoked: if that persists, revoke it by hand")
+			"the server still accepts the value that should have been revoked: if that persists, revoke it manually")
 	}
 	return err
 }
@@ -117,13 +120,13 @@ func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
 		return false, nil
 	}
 	err := t.Server.VerifyLogin(ctx, v)
-	if IsRefused(err) {
+	if IsRejected(err) {
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// TwoAccounts validates names, the value of the "accounts" option.
+// TwoAccounts checks that the "accounts" option lists two different names, and returns them.
 func (o *Options) TwoAccounts(names []string) []string {
 	if len(names) != 2 || names[0] == names[1] || slices.Contains(names, "") {
 		o.Fail("an account holds one password here, so two accounts alternate: accounts=train_a,train_b")

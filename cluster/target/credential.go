@@ -47,7 +47,7 @@ func (f Fields) LoginOf(v Value) Login {
 // AdminLogin reads the administrator's login, whose fields have fixed names.
 func AdminLogin(v Value) Login { return Fields{"username", "password"}.LoginOf(v) }
 
-// WithNewPassword returns a copy of old with this user name and a new password.
+// WithNewPassword returns a copy of the old value with the given user name and a new password.
 func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	v := make(Value, len(old)+2)
 	for name, b := range old {
@@ -58,14 +58,15 @@ func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	return v
 }
 
-// PasswordCall is the state of one step of a password rotation. Password targets embed it in their
-// own call types.
+// PasswordCall holds the options and credentials for one step of a password rotation. Each target
+// that rotates passwords embeds it in its own per-step state.
 type PasswordCall struct {
 	Step
 	Fields
-	InitialUsername string   // user name to use if the secret has no version yet
-	Accounts        []string // two alternating accounts; nil for a single account
-	Length          int      // length of generated passwords
+	InitialUsername string // user name to use if the secret has no version yet
+	// the two accounts that rotations alternate between; nil if there is a single account
+	Accounts []string
+	Length   int // length of generated passwords
 
 	Attempt  Attempt
 	Old, New Login
@@ -76,12 +77,12 @@ func (o *Options) PasswordCall() PasswordCall {
 	return PasswordCall{Fields: o.Fields(), InitialUsername: o.Text("username", ""), Length: o.PasswordLength()}
 }
 
-// PasswordLength reads the option length: 16 to 128 characters.
+// PasswordLength reads the "length" option, which must be from 16 to 128.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the "mode" option. Its value is either the string in single (the default) or
-// "alternating". In alternating mode, ReadMode also reads the two accounts from the option with the
-// given name.
+// ReadMode reads the "mode" option. Its value is either "alternating" or the `single` argument,
+// which is the target's default mode with one account. In alternating mode, ReadMode also reads the
+// two account names from the option that the `name` argument specifies.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -98,8 +99,8 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin initializes the call. The parameter wrong is the error from parsing the options; if it is
-// not nil, Begin returns it as a permanent error.
+// Begin initializes the call. The last argument is the error from parsing the options. If it is not
+// nil, Begin returns it as a permanent error.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {

@@ -17,9 +17,9 @@ type DryRunner interface {
 // Report is the result of a dry run.
 type Report struct {
 	Findings []Finding
-	// Gap estimates how long logins fail during a rotation, and is set only if the account holds
-	// one value at a time. It is the measured time from a change until the new value is verified on
-	// all servers. The leader adds the time for its own commits.
+	// Gap estimates how long logins would fail during a rotation. It is set only if the account has
+	// one password at a time. The target estimates the time from changing the password until all
+	// servers have verified it. The leader then adds the time for its own Raft commits.
 	Gap time.Duration
 }
 
@@ -30,15 +30,17 @@ type Finding struct {
 	Text   string
 }
 
-// Result is the severity of a Finding for the next rotation.
+// Result is the outcome of one check, and says how it would affect the next rotation.
 type Result string
 
 // Values of Result.
 const (
-	Passed    Result = "ok"
-	Warning   Result = "warning"     // the rotation would finish, but jobs may suffer
-	Failed    Result = "fails"       // the rotation would not finish
-	Unchecked Result = "not checked" // only a change would show it, or the administrator lacks the privilege to check
+	Passed  Result = "ok"
+	Warning Result = "warning" // the rotation would finish, but could disrupt jobs
+	Failed  Result = "fails"   // the rotation would not finish
+	// Unchecked means that the check was skipped. It would have to change the server, or it needs a
+	// privilege that the administrator lacks.
+	Unchecked Result = "not checked"
 )
 
 // Add appends a finding.

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Step identifies one call to one kind of target. Its methods build the errors of that call.
+// Step names a kind of target and a rotation step, such as "postgresql" and "apply". Its methods
+// build errors that carry both names.
 type Step struct{ Kind, Name string }
 
 // Permanent returns an error that wraps ErrPermanent: retries would fail until an operator fixes
@@ -20,8 +21,8 @@ func (s Step) Permanent(format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
 }
 
-// Transient returns an error that wraps err, which may be nil. It is retried unless err wraps
-// ErrPermanent.
+// Transient returns an error that wraps err, which may be nil. The failed step is retried unless
+// err wraps ErrPermanent.
 func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
@@ -50,15 +51,15 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// IsRefused reports whether err wraps ErrRefused. A refused administrator login may succeed on
-// retry, because that password may be rotating too.
-func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
+// IsRejected reports whether err wraps ErrRejected. Such an error is not always permanent: an
+// administrator's login may be rejected just because its own password is being rotated.
+func IsRejected(err error) bool { return errors.Is(err, ErrRejected) }
 
-// PermanentIfRefused marks a rejected login as a permanent error. Verify uses it because the new
+// PermanentIfRejected marks a rejected login as a permanent error. Verify uses it because the new
 // password has already been set, so retrying does not help.
-func PermanentIfRefused(err error) error {
-	if e, ok := errors.AsType[*Error](err); ok && IsRefused(err) {
-		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}
+func PermanentIfRejected(err error) error {
+	if e, ok := errors.AsType[*Error](err); ok && IsRejected(err) {
+		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRejected)}
 	}
 	return err
 }

@@ -5,11 +5,11 @@ import (
 	"errors"
 )
 
-// This file has the code that the webhook and command targets share. Both reach their servers
-// through user-supplied code, whose verify step is the only read-only operation.
+// This file has the code that the webhook and command targets share. Both leave the actual changes
+// to user-supplied code. The only read-only operation that this code offers is "verify".
 
-// VerifyCurrent asks the user-supplied code whether the current value is valid. It returns nil for
-// a reset, or if the secret does not have the field yet.
+// VerifyCurrent asks the user-supplied code whether the current value is valid. It skips the check
+// and returns nil if the attempt is a reset, or if the secret does not have the field yet.
 func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
@@ -27,9 +27,10 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify returns the attempt to use for verifying the current value. It has a separate
-// ID, just below that of a, because user-supplied code may assume one value per ID and may cache
-// its responses by ID.
+// AttemptForVerify returns the attempt to send to user-supplied code for verification. When the
+// current value is verified instead of the new one, the returned attempt gets a different, slightly
+// smaller ID. The reason is that the code may cache its responses by ID, so one ID must never stand
+// for two values.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
@@ -37,8 +38,8 @@ func AttemptForVerify(a Attempt) Attempt {
 	return a
 }
 
-// DryRunByVerify implements the dry run of a target that calls user-supplied code. The findings
-// refer to that code by the name in who.
+// DryRunByVerify implements the dry run of a target that calls user-supplied code. The `who`
+// argument is the name by which the findings refer to that code.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
 		r.Add(Unchecked, "whether %s is reachable: the secret has no field %s to verify yet", who, field)

@@ -43,7 +43,7 @@ type Guard struct {
 	Cluster func() []string // returns the host names or IP addresses of the cluster members
 }
 
-var errBlocked = errors.New("refused by this node")
+var errBlocked = errors.New("rejected by this node")
 
 // Control is called by a dialer with each address before it connects.
 func (g Guard) Control(ctx context.Context, _, address string, _ syscall.RawConn) error {
@@ -78,7 +78,7 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	for _, host := range g.Cluster() {
 		addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
-			continue // an unresolvable member cannot match the dialed address
+			continue // skip a member whose host name does not resolve
 		}
 		for _, m := range addresses {
 			if m.Unmap() == a {
@@ -89,9 +89,10 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	return nil
 }
 
-// GuardedDialer returns a dialer that is protected by a Guard. allow lists the exempt networks, and
-// members returns the cluster's hosts. setting is the configuration key for allow, for use in error
-// messages.
+// GuardedDialer returns a dialer that is protected by a Guard. The `allow` argument lists networks
+// that are never blocked, and the `members` function returns the hosts of the cluster members. The
+// `setting` argument names the configuration key behind `allow`, so that error messages can point
+// to it.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
 	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
@@ -102,8 +103,8 @@ func GuardedDialer(allow []netip.Prefix, members func() []string, setting string
 	}}
 }
 
-// CheckURL checks the value of option url if its host is an IP address. Host names are checked when
-// they are dialed.
+// CheckURL returns an error if the URL's host is a blocked IP address. Host names are checked
+// later, when they are dialed.
 func (g Guard) CheckURL(u *url.URL) error {
 	if a, err := netip.ParseAddr(u.Hostname()); err == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)

@@ -5,14 +5,14 @@ import (
 	"testing"
 )
 
-// TestGuard checks which addresses the guard refuses. The dialer resolves names, and the guard sees
+// TestGuard checks which addresses the guard blocks. The dialer resolves names, and the guard sees
 // each address before the connection.
 func TestGuard(t *testing.T) {
 	g := Guard{
 		Allow:   []netip.Prefix{netip.MustParsePrefix("10.7.0.0/16"), netip.MustParsePrefix("127.0.0.9/32")},
 		Cluster: func() []string { return []string{"192.0.2.10", "2001:db8::10", "no-such-host.invalid"} },
 	}
-	for text, refused := range map[string]bool{
+	for text, rejected := range map[string]bool{
 		"127.0.0.1": true, "127.0.0.9": false, "::1": true, "::ffff:127.0.0.1": true, "::127.0.0.1": true,
 		"0.0.0.0": true, "0.1.2.3": true, "::": true,
 		"169.254.169.254": true, "fe80::1": true, "fe80::1%eth0": true, "::ffff:169.254.169.254": true,
@@ -24,7 +24,7 @@ func TestGuard(t *testing.T) {
 		"192.0.2.11": false, "2001:db8::11": false, "10.7.1.1": false, "10.8.1.1": false, "93.184.216.34": false,
 		"fd12::1": false,
 	} {
-		if err := g.check(t.Context(), netip.MustParseAddr(text)); (err != nil) != refused {
+		if err := g.check(t.Context(), netip.MustParseAddr(text)); (err != nil) != rejected {
 			t.Errorf("%s: %v", text, err)
 		}
 	}

@@ -15,9 +15,10 @@ import (
 // the others.
 const loginTimeout = 5 * time.Second
 
-// VisitAll calls visit concurrently for all addresses, and returns their errors. Each visit is
-// limited to loginTimeout, and to half of the time that ctx has left. The context of a visit that
-// returned in time stays valid until ctx is done.
+// VisitAll calls visit concurrently for each address, and returns the errors in the same order. The
+// timeout of each call is loginTimeout or half of the time that ctx has left, whichever is shorter.
+// If a call returns in time, its context is not canceled until ctx is done, so its connection stays
+// usable.
 func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx context.Context, i int) error) []error {
 	timeout := loginTimeout
 	if end, ok := ctx.Deadline(); ok {
@@ -41,8 +42,8 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 // IsPermanent reports whether err is marked with ErrPermanent.
 func IsPermanent(err error) bool { return errors.Is(err, ErrPermanent) }
 
-// Annotate adds the sentinel error mark, which may be nil, and the message suffix text to an
-// *Error. It returns nil if err is nil.
+// Annotate returns a copy of an *Error with the given text appended to its message. The copy also
+// wraps the `mark` argument, a sentinel error that may be nil. Annotate returns nil if err is nil.
 func Annotate(err, mark error, text string) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message + text, Err: errors.Join(e.Err, mark)}
@@ -50,9 +51,10 @@ func Annotate(err, mark error, text string) error {
 	return err
 }
 
-// WrongPassword returns the permanent error for a server that does not have the password of l.
+// WrongPassword returns the permanent error to report when the password in l is not the account's
+// password on the server.
 func (c *PasswordCall) WrongPassword(l Login, at Address) error {
-	marks := errors.Join(ErrPermanent, ErrRefused)
+	marks := errors.Join(ErrPermanent, ErrRejected)
 	if !l.Password.Equal(c.Old.Password) {
 		return c.Transient(marks, "the new value is not the password of %s at %s, so the old one stays", l.Username, at)
 	}
@@ -60,11 +62,13 @@ func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 		"store the right one with `hizo secret put`, or set a new one with `hizo rotation run --reset`", l.Username, at)
 }
 
-// MustVerifyOld reports whether the old value has to be valid before anything is changed.
+// MustVerifyOld reports whether the server must accept the old credentials before anything is
+// changed. It is false if there are none, or if the attempt is a reset.
 func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
 
-// NextAccount returns the name of the account that the next value is for. It returns an error for
-// the administrator's account, unless the admin secret itself is being rotated.
+// NextAccount returns the name of the account that gets the new password. It returns an error if
+// the rotation would affect the administrator's account, unless the administrator's own secret is
+// being rotated.
 func (c *PasswordCall) NextAccount() (string, error) {
 	v, err := c.NextValue()
 	name := c.LoginOf(v).Username

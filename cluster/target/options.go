@@ -24,7 +24,8 @@ type Options struct {
 	errs   []string
 }
 
-// ReadOptions starts to read the options of a rotation or lease role. Finish with Err.
+// ReadOptions returns a parser for the options of a rotation or lease role. Call Err after reading
+// all options.
 func ReadOptions(config map[string]string) *Options {
 	return &Options{config: config, known: []string{OptionAdmin}}
 }
@@ -47,7 +48,7 @@ func (o *Options) Text(name, fallback string) string {
 	return fallback
 }
 
-// Number reads an integer option that must be from low to high, inclusive.
+// Number reads an integer option that must be in the range [low, high].
 func (o *Options) Number(name string, fallback, low, high int) int {
 	text := o.Text(name, strconv.Itoa(fallback))
 	n, err := strconv.Atoi(text)
@@ -80,7 +81,8 @@ func (o *Options) Fail(format string, args ...any) {
 	o.errs = append(o.errs, fmt.Sprintf(format, args...))
 }
 
-// Err returns all problems as one error, including options that nothing has read, or nil.
+// Err returns one error that lists all validation problems, or nil if there are none. An option
+// that was never read is reported as unknown.
 func (o *Options) Err() error {
 	var unknown []string
 	for name := range o.config {
@@ -119,7 +121,7 @@ func (o *Options) Address(port int) Address {
 	return o.OptionalAddress(port)
 }
 
-// OptionalAddress is like Address, but option host may be missing.
+// OptionalAddress is like Address, but does not require the "host" option.
 func (o *Options) OptionalAddress(port int) Address {
 	a := Address{
 		Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", ""),
@@ -141,7 +143,8 @@ func (o *Options) OptionalAddress(port int) Address {
 }
 
 // Addresses reads an option that lists HOST or HOST:PORT entries, such as verify_at. The default
-// port and the TLS settings are copied from like, which is a result of Address.
+// port and the TLS settings are copied from the given Address, which should come from
+// Options.Address.
 func (o *Options) Addresses(name string, like Address) []Address {
 	var all []Address
 	for _, text := range o.List(name) {
@@ -154,7 +157,7 @@ func (o *Options) Addresses(name string, like Address) []Address {
 	return all
 }
 
-// WithHost returns a copy of a that points to text, which is HOST or HOST:PORT. The server's
+// WithHost returns a copy of the address that points to the given HOST or HOST:PORT. The server's
 // certificate must be valid for the "server_name" option if that is set, and for HOST otherwise.
 func (a Address) WithHost(text string) (_ Address, ok bool) {
 	a.Host = strings.Trim(text, "[]")
@@ -169,8 +172,8 @@ func (a Address) WithHost(text string) (_ Address, ok bool) {
 	return a, a.Host != "" && a.Port >= 1 && a.Port <= 65535
 }
 
-// RootCAs parses the value of option ca. If it is empty, RootCAs returns nil, which selects the
-// system's CAs.
+// RootCAs parses the PEM certificates of the "ca" option. If the option is empty, RootCAs returns
+// nil, which selects the system's CAs.
 func (o *Options) RootCAs(ca string) *x509.CertPool {
 	if ca == "" {
 		return nil

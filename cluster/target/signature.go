@@ -12,8 +12,8 @@ import (
 
 // SignRequest signs a request with a shared key, following RFC 9421 (HTTP Message Signatures) with
 // hmac-sha256. The signature covers the method, the whole target URI, the digest of the body (RFC
-// 9530), the attempt and the action. It also covers the time, so the receiver can reject replayed
-// requests.
+// 9530), and the Content-Type, Hizo-Attempt and Hizo-Action headers. It also covers the time, so
+// the receiver can reject replayed requests.
 func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time) {
 	digest := sha256.Sum256(body)
 	r.Header.Set("Content-Digest", "sha-256=:"+base64.StdEncoding.EncodeToString(digest[:])+":")
@@ -24,8 +24,8 @@ func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time)
 	r.Header.Set("Signature", "hizo=:"+signature+":")
 }
 
-// sign builds the signature base of RFC 9421, section 2.5, and returns its MAC. input is the value
-// of @signature-params.
+// sign builds the signature base of RFC 9421, section 2.5. It returns the MAC of that text, and the
+// value of its @signature-params component.
 func sign(r *http.Request, covered []string, params string, key []byte) (signature, input string) {
 	var base, list strings.Builder
 	for i, name := range covered {

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// A lease role can have SQL statements that run when a user is created or dropped. They can contain
-// two placeholders, each of which is replaced by fully quoted text:
+// A lease role, which configures temporary database users, can have SQL statements that run when
+// such a user is created or dropped. The statements can contain two placeholders, each of which is
+// replaced by fully quoted text:
 //
 //	{{name}}      the user, as an identifier
 //	{{expires}}   the expiry of the lease, as a literal
@@ -19,14 +20,15 @@ var (
 	userName    = regexp.MustCompile(`^[A-Za-z0-9_-]{1,63}$`)
 )
 
-// Template reads an option with statements, and checks its placeholders.
+// Template returns the named option, which holds SQL statements, and validates the placeholders in
+// them.
 func (o *Options) Template(name string) string {
 	text := o.Text(name, "")
 	for _, p := range placeholder.FindAllString(text, -1) {
 		switch p {
 		case "{{name}}", "{{expires}}":
 		case "{{password}}":
-			o.Fail("option %s: there is no {{password}}: the password is set as a hash, before these statements", name)
+			o.Fail("option %s: {{password}} is not available: the password is set as a hash, before these statements", name)
 		default:
 			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which must not be quoted",
 				name, p)
@@ -40,20 +42,21 @@ func (o *Options) Template(name string) string {
 	return text
 }
 
-// FillTemplate replaces the placeholders in text. name and expires must be quoted already.
+// FillTemplate replaces the placeholders in text. The `name` and `expires` arguments must already
+// be quoted for SQL.
 func FillTemplate(text, name, expires string) string {
 	return strings.NewReplacer("{{name}}", name, "{{expires}}", expires).Replace(text)
 }
 
-// UserCall is the state of one call for a lease's user. Each kind of server embeds it in its own
-// call type.
+// UserCall is the state of one call that creates, renews or drops the temporary user of a lease.
+// Each implementation of Users embeds UserCall in its own call type.
 type UserCall struct {
 	Step
 	User  User
 	Admin Login
 }
 
-// Begin initializes the call. The parameter wrong is the error from parsing the options; if it is
+// Begin initializes the call. The `wrong` argument is the error from parsing the options. If it is
 // not nil, Begin returns it as a permanent error.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
@@ -70,7 +73,8 @@ func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	return nil
 }
 
-// SessionName returns the name that identifies the connections for this user at the server.
+// SessionName returns the label of the database connections that manage this user. The label
+// identifies those connections on the server.
 func (c *UserCall) SessionName() string { return "hizo/" + c.User.Name }
 
 // SQLTimestamp formats a time as a UTC literal for PostgreSQL and MariaDB.

@@ -145,8 +145,8 @@ func flagValues(f *kong.Flag) []string {
 	return strings.Split(f.Enum, ",")
 }
 
-// liveValues returns candidates for an argument. Names are fetched from the cluster, with a timeout
-// of two seconds.
+// liveValues returns the completion candidates for a positional argument. Resource names are
+// fetched from the cluster, with a timeout of two seconds.
 func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
 	if p.Enum != "" {
 		return strings.Split(p.Enum, ",")

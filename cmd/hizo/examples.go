@@ -6,8 +6,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples are shown by --help and in docs/cli.md. Every command has one.
-// TestHelpExamplesRun_Slow runs them in this order, as written and with --json.
+// examples lists the example command lines that --help and docs/cli.md show. Every command has an
+// entry. TestHelpExamplesRun_Slow runs the examples in this order, both as written and with --json.
 var examples = []struct {
 	command string
 	lines   []string
@@ -16,7 +16,7 @@ var examples = []struct {
 	{"version", []string{"hizo version"}},
 	{"operator keygen", []string{"hizo operator keygen -o ~/anna.key >anna.pub"}},
 	{"cluster init", []string{
-		"hizo cluster init --bootstrap bootstrap --operator @anna.pub --operator @ben.pub " +
+		"hizo cluster init --bootstrap bootstrap --key-holder @anna.pub --key-holder @ben.pub " +
 			"--threshold 2 --out ~/init",
 	}},
 	{"cluster join-token", []string{
@@ -136,7 +136,7 @@ var examples = []struct {
 	{"pipeline check", []string{"hizo pipeline check ml/train"}},
 	{"pipeline env set", []string{
 		"hizo pipeline env set ml/train PGPASSWORD=hizo://ml/db#password",
-		"hizo pipeline env set ml/train API_KEY=sealed",
+		"hizo pipeline env set ml/train API_KEY=encrypted",
 	}},
 	{"pipeline show", []string{"hizo pipeline show ml/train"}},
 	{"pipeline identity add", []string{"hizo pipeline identity add ml/train evaluate"}},
@@ -207,7 +207,7 @@ var examples = []struct {
 	{"backup create", []string{"hizo backup create"}},
 	{"backup list", []string{"hizo backup list"}},
 	{"backup verify", []string{"hizo backup verify hizo.hizobackup --trust init/trust"}},
-	{"pipeline revoke-seal", []string{"hizo pipeline revoke-seal ml/train $(cat key.seal)"}},
+	{"pipeline revoke-encrypted", []string{"hizo pipeline revoke-encrypted ml/train $(cat key.enc)"}},
 	{"pipeline env unset", []string{"hizo pipeline env unset ml/train API_KEY"}},
 	{"auth token revoke", []string{"hizo auth token revoke user/carol"}},
 	{"role revoke", []string{"hizo role revoke Auditor carol"}},

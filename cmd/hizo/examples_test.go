@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -31,6 +32,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/server"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/attest/attesttest"
@@ -39,8 +41,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal/tpm"
 )
 
-// The examples of all commands run in the order of examples.go. docs/examples.md lists the
-// exceptions, with their reasons.
+// The examples of all commands run in the order of examples.go.
 func TestHelpExamplesRun_Slow(t *testing.T) {
 	t.Parallel()
 	t.Run("as written", func(t *testing.T) {
@@ -51,9 +52,9 @@ func TestHelpExamplesRun_Slow(t *testing.T) {
 
 // runWithJSON runs an example with --json, and checks that it prints JSON and nothing else.
 func runWithJSON(r *reader, line string) {
-	// Standard output belongs to the child process.
+	// These commands run a child process, and their standard output is the child's.
 	hasChild := strings.HasPrefix(line, "hizo run ") || strings.HasPrefix(line, "hizo agent --config")
-	if hasChild || r.skips(line) {
+	if hasChild {
 		r.example("", line, "")
 		return
 	}
@@ -75,7 +76,9 @@ func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	t.Parallel()
 	vendor, sinks := attesttest.NewVendor(t), sink.New(sink.Config{Kinds: sink.Kinds()})
 	var chip *swtpm.TPM // TPM of the node that joins last
+	clock := &clustertest.Clock{}
 	r := newReader(t, "help", func(o *apitest.Options) {
+		o.Clock = clock
 		tasks, configure := o.LeaderTasks, o.Configure
 		o.Development = true // in development mode a sink takes effect without the 24-hour delay
 		o.LeaderTasks = func(id string) []cluster.LeaderTask { return append(tasks(id), sinks.RunLeaderTask) }
@@ -121,6 +124,18 @@ func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 			r.bindAccount(provider, "carol")
 		case "user passkey list":
 			r.revealWithPasskey("erin")
+		case "integration slurm setup":
+			probe := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "x", r.dir)
+			if out, err := probe.CombinedOutput(); err != nil {
+				t.Logf("skipping %s, which needs a user namespace: %v: %s", e.command, err, out)
+				continue
+			}
+		case "cluster correct-time":
+			const drift = 20 * time.Minute // less than the lifetime of the test's tokens
+			clock.Advance(drift)
+			ahead := clock.Now().UnixMilli()
+			r.cluster.Await("cluster time to follow", func() bool { return r.cluster.Leader().Store().Time() >= ahead })
+			clock.Advance(-drift)
 		case "cluster attest":
 			dir, err := t.TempDir(), error(nil)
 			vendor.Manufacture(t, dir)
@@ -138,7 +153,8 @@ func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	}
 }
 
-// createLink returns the code of a one-time link with which user can add a passkey and an account.
+// createLink returns the code of a one-time link with which the given user can add a passkey and a
+// single sign-on account.
 func (r *reader) createLink(user string) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
@@ -148,7 +164,8 @@ func (r *reader) createLink(user string) string {
 	return code.Reveal()
 }
 
-// bindAccount links user to an account at the identity provider, through a device-flow login.
+// bindAccount links the given user to an account at the identity provider, through a device-flow
+// login.
 func (r *reader) bindAccount(provider *issuertest.Provider, user string) {
 	sso := r.cluster.Client().SSO()
 	provider.ReplyDeviceCode(300)

@@ -38,9 +38,11 @@ type reader struct {
 	dir     string
 	env     []string
 	cluster *apitest.Cluster
-	given   string          // directory of prepared files, $GIVEN
-	notRun  map[string]bool // prefixes of the commands that docs/examples.md exempts; true once seen on the page
-	known   map[string]bool // credential files that the test prepared or has already reported
+	given   string // directory of prepared files, $GIVEN
+	// prefixes of the commands that docs/examples.md lists as not run; the value is true once the
+	// command was seen on the page
+	notRun map[string]bool
+	known  map[string]bool // credential files that the test prepared or has already reported
 }
 
 // newReader starts the cluster for a documentation page. If adjust is not nil, it is called first
@@ -140,9 +142,9 @@ func (r *reader) skips(command string) bool {
 	return false
 }
 
-// example runs a command of the page and returns its output. If refusal is not empty, the command
+// example runs a command of the page and returns its output. If rejection is not empty, the command
 // must fail with that text.
-func (r *reader) example(kind, command, refusal string) string {
+func (r *reader) example(kind, command, rejection string) string {
 	if r.skips(command) {
 		return ""
 	}
@@ -150,7 +152,7 @@ func (r *reader) example(kind, command, refusal string) string {
 		command = "(HIZO_TOKEN_FILE=$GIVEN/job\n" + command + "\n)"
 	}
 	printed, err := r.shell(command, !strings.HasPrefix(kind, "console"))
-	if (err != nil) != (refusal != "" || strings.Contains(kind, "fails")) || !strings.Contains(printed, refusal) {
+	if (err != nil) != (rejection != "" || strings.Contains(kind, "fails")) || !strings.Contains(printed, rejection) {
 		r.t.Errorf("%s: %v\n%s", command, err, printed)
 	}
 	if left := r.newCredentials(); left != nil {

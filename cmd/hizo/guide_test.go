@@ -134,11 +134,11 @@ func (r *reader) block(kind string, lines []string) []string {
 			i++
 			command += "\n" + lines[i]
 		}
-		refusal := ""
+		rejection := ""
 		if language != "console" && i+1 < len(lines) && strings.HasPrefix(lines[i+1], "hizo: ") {
-			refusal, _, _ = strings.Cut(lines[i+1][len("hizo: "):], ":")
+			rejection, _, _ = strings.Cut(lines[i+1][len("hizo: "):], ":")
 		}
-		printed := r.example(kind, command, refusal)
+		printed := r.example(kind, command, rejection)
 		for _, n := range varying {
 			printed = n.pattern.ReplaceAllString(printed, n.shown)
 		}

@@ -45,8 +45,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	out := ctx.Stdout
 	file, _ := out.(*os.File)
 	if node.Leaf() {
-		// kong detects the terminal width only if it writes directly to the terminal. Otherwise it
-		// reads COLUMNS.
+		// kong cannot detect the terminal width, because it writes to a buffer here. Pass the width
+		// in COLUMNS, which kong also reads.
 		if width, _, err := term.GetSize(int(file.Fd())); err == nil && width > 0 && os.Getenv("COLUMNS") == "" {
 			_ = os.Setenv("COLUMNS", strconv.Itoa(width))
 		}
@@ -59,7 +59,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	} else {
 		writeGroupHelp(&text, node, ctx.Model.Flags)
 	}
-	// kong lists groups in the order of their declaration, which puts the global flags first.
+	// Move the global flags to the end. kong lists flag groups in the order of their declaration,
+	// which puts the global flags first.
 	help := text.String()
 	if before, rest, ok := strings.Cut(help, globalsTitle); ok && node.Leaf() {
 		if globals, after, ok := strings.Cut(rest, "\n\n"); ok {

@@ -107,7 +107,8 @@ func execute(args []string) int {
 	if c.JSON {
 		c.Format = "json"
 	}
-	// `run` and `agent` pass signals on to their commands.
+	// Cancel the context on a signal, except for `run` and `agent`, which forward signals to their
+	// child process.
 	s.Ctx = context.Background()
 	if name := strings.Fields(command.Command())[0]; name != "run" && name != "agent" {
 		var stop context.CancelFunc
@@ -151,9 +152,9 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 	return parsed, nil
 }
 
-// namedCommand returns the grammar of the first argument that is the name of a top-level command.
-// It returns nil if there is none, or if the whole grammar is needed: for help, man page and
-// completion.
+// namedCommand finds the first argument that names a top-level command, and returns an option that
+// adds only that command to the parser. It returns nil if no argument names a command. It also
+// returns nil for help, the man page and shell completion, which need all commands.
 func namedCommand(args []string) kong.Option {
 	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
 		return nil

@@ -152,7 +152,8 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 		SECONDS=0; while (( $(left) > 0 && SECONDS < 30 )); do :; done
 		echo "$(left) zombies"`, "0 zombies\nexit status 0", (*shellJob).end)
 
-	// hizo forwards signals in order, so a duplicate SIGTERM would arrive before SIGVTALRM.
+	// This script prints each SIGTERM, and exits on SIGVTALRM. hizo forwards signals in order, so a
+	// duplicate SIGTERM would be printed before the script exits.
 	const counting = `exec perl -e '$|=1; $SIG{TERM}=sub{print "TERM\n"}; $SIG{VTALRM}=sub{print "end\n"; exit}; print "$$\n"; select(undef,undef,undef,0.02) for 1..1500'`
 	compare("SIGTERM to the group", all, counting, "TERM end exit status 0", func(j *shellJob) string {
 		j.line()

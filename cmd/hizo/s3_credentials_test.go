@@ -81,8 +81,8 @@ func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Dur
 	}
 }
 
-// boto3 changes its key by itself during a rotation without a grace period. The old key works until
-// its expiry, across a change of leader.
+// boto3 switches to the new access key by itself during a rotation that has no grace period. The
+// old key works until its expiry, even across a change of leader.
 func TestS3ClientChangesOver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster and an S3 server")

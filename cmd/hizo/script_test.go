@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(withRealClient{m}, map[string]func(){"hizo": main})
 }
 
-// withRealClient replaces the hizo command that testscript installs, a copy of this test binary,
-// with the real hizo program. The real program also starts in less than half the time.
+// withRealClient runs the tests with the real hizo program. By default, testscript installs a copy
+// of this test binary as the hizo command. The real program also starts in less than half the time.
 type withRealClient struct{ m *testing.M }
 
 func (w withRealClient) Run() int {

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// suggestCommand replaces the parser's error about an unknown command, because the parser looks for
-// similar names on one level only. It returns other errors as they are.
+// suggestCommand replaces the parser's "unknown command" error with one that also suggests similar
+// subcommands at deeper levels. The parser itself looks at one level only. Other errors are
+// returned unchanged.
 func suggestCommand(err error) error {
 	p, ok := errors.AsType[*kong.ParseError](err)
 	rest, unexpected := strings.CutPrefix(err.Error(), "unexpected argument ") // kong has no error type for this case
@@ -26,7 +27,8 @@ func suggestCommand(err error) error {
 		level[0] = n
 	}
 	var meant []string
-	// A deeper command wins only if its name is a closer match. More than two edits is not a typo.
+	// Search the command tree level by level for the name closest to the unknown word, with an edit
+	// distance of at most 2. A more deeply nested command wins only if it is a closer match.
 	for best := 3; len(level) > 0; {
 		paths := map[string][]string{} // command paths, keyed by their last word
 		var below []*kong.Node
@@ -51,7 +53,7 @@ func suggestCommand(err error) error {
 	return &unknownCommandError{text: fmt.Sprintf("unknown command %q (%s)", word, name.DidYouMean(meant)), cause: err}
 }
 
-// unknownCommandError replaces the text of a parse error, and keeps it as the cause.
+// unknownCommandError wraps a parse error and replaces its message.
 type unknownCommandError struct {
 	text  string
 	cause error

@@ -48,7 +48,7 @@ func newBackups(c config.Backup, log *slog.Logger, metrics prometheus.Registerer
 	})
 }
 
-// backupAdapter adapts the scheduler to the API.
+// backupAdapter lets the API server use the backup scheduler to create backups of this node.
 type backupAdapter struct {
 	*scheduler.Scheduler
 	node *cluster.Node

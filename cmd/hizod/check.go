@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/signal"
 	"syscall"
 	"time"
@@ -16,9 +15,9 @@ type checkCmd struct {
 	Token  bool   `help:"Also test the TPM or HSM with temporary keys, measure its speed, and remove the keys. The node can be running."`
 }
 
-// Run reports all errors in a configuration. Without --token it opens no file, port or HSM that the
-// configuration names.
-func (c *checkCmd) Run() error {
+// Run reports all errors in a configuration file. Unless --token is given, it does not open any of
+// the files, ports or HSMs that the configuration names.
+func (c *checkCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
@@ -31,16 +30,19 @@ func (c *checkCmd) Run() error {
 	if _, err := rotationTargets(cfg.Rotation, nil); err != nil {
 		return err
 	}
-	fmt.Printf("%s: the configuration of node %s is in order\n", c.Config, cfg.Node)
-	if !c.Token {
-		return nil
+	if !out.json {
+		fmt.Fprintf(out.stdout, "%s: the configuration of node %s is valid\n", c.Config, cfg.Node)
 	}
-	if err := hardenProcess(false); err != nil { // this process will hold the PIN
+	if !c.Token {
+		return out.printJSON(fields{"node": cfg.Node, "valid": true})
+	}
+	if err := hardenProcess(false); err != nil { // disable core dumps and ptrace before reading the HSM's PIN
 		return err
 	}
-	// Keep catching signals until the check returns, so that a second signal does not leave test
-	// keys behind. This cannot hang, because each call to the HSM has a timeout.
+	// Keep catching signals until the check returns, so that a second signal cannot kill the
+	// process before it deletes its test keys from the HSM. The check always returns, because each
+	// call to the HSM has a timeout.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	return checkToken(ctx, cfg, 500*time.Millisecond, os.Stdout)
+	return checkToken(ctx, cfg, 500*time.Millisecond, out)
 }

@@ -95,7 +95,7 @@ func TestCheckCommand(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		err := (&checkCmd{Config: file}).Run()
+		err := (&checkCmd{Config: file}).Run(quiet)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)
 		}
@@ -158,13 +158,13 @@ func TestSofthsmCommand(t *testing.T) {
 	}
 	write(pin, "a PIN with a newline behind it\n")
 	write(file, strings.Replace(text, module, "/opt/vendor/libhsm.so", 1))
-	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(); err == nil ||
+	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(quiet); err == nil ||
 		!strings.Contains(err.Error(), "vendor") {
 		t.Errorf("a vendor's module: %v", err)
 	}
 	write(file, text)
 	for range 2 { // the second run finds the existing token
-		if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(); err != nil {
+		if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(quiet); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -178,7 +178,7 @@ func TestSofthsmCommand(t *testing.T) {
 	}
 
 	for range 2 {
-		if err := (&softhsmCmd{Label: "other", Dir: filepath.Join(dir, "labeled")}).Run(); err != nil {
+		if err := (&softhsmCmd{Label: "other", Dir: filepath.Join(dir, "labeled")}).Run(quiet); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
@@ -12,10 +11,10 @@ import (
 	"github.com/hizo/hizo/crypto/seal/attest"
 )
 
-// checkToken tests the node's HSM or TPM with temporary keys, and prints the results. Each of the
-// four measurements runs for the given duration. The keys are always removed, including after an
-// error or when ctx is done.
-func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, out io.Writer) error {
+// checkToken tests the node's HSM or TPM with temporary keys, and prints the results. The test
+// includes four throughput measurements, each of which runs for the given duration. The keys are
+// always removed, even after an error or when ctx is done.
+func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, out output) error {
 	s, remove, err := openScratchSeal(cfg.Seal)
 	if err != nil {
 		return err
@@ -27,8 +26,9 @@ func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, 
 	}
 	r, failed := seal.Check(ctx, s, measure)
 	var proof string
+	var attests bool
 	if prover, ok := s.(attest.Prover); ok && failed == nil {
-		proof = checkAttestation(ctx, prover)
+		proof, attests = checkAttestation(ctx, prover)
 	}
 	if err := errors.Join(s.Close(), remove()); err != nil {
 		return fmt.Errorf("%s: %w", name, errors.Join(failed, err))
@@ -39,21 +39,24 @@ func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, 
 	case failed != nil:
 		return fmt.Errorf("%s failed the check: %w; the test keys are removed", name, failed)
 	}
-	fmt.Fprintf(out,
-		"%s can keep this node's keys: it signs %s and unwraps %s times a second (%s and %s with %d calls at a time), with P-256 and %s\n",
+	result := fields{
+		"node": cfg.Node, "valid": true, "seal": name, "wrapping": fmt.Sprint(r.Wrapping), "attestation": attests,
+		"signs_per_second": r.Signs.Alone, "concurrent_signs_per_second": r.Signs.Concurrent,
+		"unwraps_per_second": r.Unwraps.Alone, "concurrent_unwraps_per_second": r.Unwraps.Concurrent,
+	}
+	return out.print(result,
+		"%s can keep this node's keys: it signs %s and unwraps %s times a second (%s and %s with %d calls at a time), with P-256 and %s\n%s",
 		name, perSecond(r.Signs.Alone), perSecond(r.Unwraps.Alone), perSecond(r.Signs.Concurrent),
-		perSecond(r.Unwraps.Concurrent), seal.CheckCallers, r.Wrapping)
-	fmt.Fprint(out, proof)
-	return nil
+		perSecond(r.Unwraps.Concurrent), seal.CheckCallers, r.Wrapping, proof)
 }
 
-// checkAttestation returns a report line that says whether a TPM can certify its keys. Attestation
-// is optional for a node.
-func checkAttestation(ctx context.Context, p attest.Prover) string {
+// checkAttestation tests whether a TPM can prove that it holds the node's keys, and returns the
+// result as a line of text. A failure is not an error, because attestation is optional.
+func checkAttestation(ctx context.Context, p attest.Prover) (report string, ok bool) {
 	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
-		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)
+		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err), false
 	}
-	return "the TPM certifies its keys and has a certificate, so `hizo cluster attest` can check it against its vendor's CA\n"
+	return "the TPM certifies its keys and has a certificate, so `hizo cluster attest` can check it against its vendor's CA\n", true
 }
 
 func perSecond(rate float64) string {

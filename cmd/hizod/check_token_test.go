@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -125,7 +124,7 @@ func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
 			before := n.contents()
 
 			var out strings.Builder
-			n.must(checkToken(t.Context(), n.cfg, 0, &out))
+			n.must(checkToken(t.Context(), n.cfg, 0, output{stdout: &out}))
 			if !regexp.MustCompile(
 				name + `.* can keep this node's keys: it signs [\d.]+ and unwraps [\d.]+ times a second`).MatchString(out.String()) {
 				t.Errorf("output: %s", &out)
@@ -138,7 +137,7 @@ func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
-			if err := checkToken(ctx, n.cfg, time.Hour, io.Discard); err == nil ||
+			if err := checkToken(ctx, n.cfg, time.Hour, quiet); err == nil ||
 				!strings.Contains(err.Error(), "interrupted") {
 				t.Errorf("a check that was cut off: %v", err)
 			}
@@ -179,12 +178,12 @@ func TestCheckTokenAfterCtrlC(t *testing.T) {
 	}
 }
 
-// The check and the node together try a wrong PIN only once, whichever runs first.
+// The HSM check and the node together try a wrong PIN only once, whichever of them runs first.
 func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	right, err := os.ReadFile(n.cfg.Seal.PKCS11.PINFile)
 	n.must(err)
-	check := func() error { return checkToken(t.Context(), n.cfg, 0, io.Discard) }
+	check := func() error { return checkToken(t.Context(), n.cfg, 0, quiet) }
 	node := func() error { _, err := n.open(); return err }
 	for pin, order := range map[string][]func() error{
 		"check first": {check, check, node}, "node first": {node, check},

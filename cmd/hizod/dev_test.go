@@ -249,7 +249,9 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 					t.Errorf("%q is missing in the command's environment:\n%s", want, env)
 				}
 			}
-			for _, secret := range []string{"admin.token", "admin.password", "operators/1.key", "operators/3.share"} {
+			for _, secret := range []string{
+				"admin.token", "admin.password", "key-holders/1.key", "key-holders/3.share",
+			} {
 				if st, err := os.Stat(filepath.Join(dir, secret)); err != nil || st.Mode().Perm() != 0o600 {
 					t.Errorf("%s: %v, %v, want mode 0600", secret, st, err)
 				}

@@ -47,7 +47,7 @@ func TestTPMApproveExample(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	with := map[string]string{"approver.key": key, "$STATE": "7=" + strings.Repeat("ab", 32)}
-	if err := parseExample(t, tpmApproveExample, with).TPM.Approve.Run(); err != nil {
+	if err := parseExample(t, tpmApproveExample, with).TPM.Approve.Run(quiet); err != nil {
 		t.Fatal(err)
 	}
 }

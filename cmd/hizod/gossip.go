@@ -11,8 +11,9 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// gossipStarter returns the function that starts gossip. The configuration supplies the address and
-// networks; the node adds its identity, the keys and the admitted members.
+// gossipStarter returns the function that the node calls to start the gossip protocol. The listen
+// address and the allowed networks come from cfg. The node passes in its ID, the encryption keys
+// and a membership check.
 func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, error) {
 	networks, err := gossipNetworks(cfg)
 	if err != nil {
@@ -30,8 +31,8 @@ func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, er
 	}, nil
 }
 
-// gossipNetworks returns the networks from which gossip is accepted. There is a default only for a
-// loopback address.
+// gossipNetworks returns the networks from which gossip is accepted. They must be configured unless
+// gossip listens on a loopback address.
 func gossipNetworks(cfg config.Gossip) ([]netip.Prefix, error) {
 	var list []netip.Prefix
 	for _, s := range cfg.CIDRs {

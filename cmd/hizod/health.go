@@ -22,7 +22,7 @@ type healthCmd struct {
 
 // Run probes the local node. It is meant for health checks in containers, which often have no other
 // HTTP client.
-func (c *healthCmd) Run() error {
+func (c *healthCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
@@ -33,8 +33,7 @@ func (c *healthCmd) Run() error {
 	if err != nil {
 		return err
 	}
-	fmt.Println(text)
-	return nil
+	return out.print(fields{"node": cfg.Node, "status": text}, "%s\n", text)
 }
 
 // maxHealthResponse is the maximum size of a health response, in bytes. Typical responses are under
@@ -52,7 +51,7 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 		return "", fmt.Errorf("observe.listen: %w", err)
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "localhost" // the node listens on all addresses
+		host = "localhost" // the node listens on all addresses, so it is reachable on loopback
 	}
 	path, well := "/healthz", "alive"
 	if ready {
@@ -62,7 +61,7 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 	if err != nil {
 		return "", err
 	}
-	// Use no proxy from the environment, because the node is on this machine.
+	// Ignore proxy settings in the environment, because the node is on this machine.
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Do(req)
 	if err != nil {

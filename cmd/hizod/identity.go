@@ -12,7 +12,7 @@ type identityCmd struct {
 }
 
 // Run prints the fingerprint of the node's identity key. The first run generates the key.
-func (c *identityCmd) Run() error {
+func (c *identityCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
@@ -20,7 +20,7 @@ func (c *identityCmd) Run() error {
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	s, err := openNodeSeal(cfg, cfg.Log.NewLogger(os.Stderr))
+	s, err := openNodeSeal(cfg, out.logger(cfg.Log))
 	if err != nil {
 		return err
 	}
@@ -29,6 +29,5 @@ func (c *identityCmd) Run() error {
 	if err != nil {
 		return err
 	}
-	fmt.Println(fp)
-	return nil
+	return out.print(fields{"node": cfg.Node, "fingerprint": fp}, "%s\n", fp)
 }

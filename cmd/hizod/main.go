@@ -32,18 +32,19 @@ type cli struct {
 	WebRequest webRequestCmd `cmd:"" group:"setup" help:"Print the certificate signing request for this node's web UI. Generates the key if there is none."`
 	Pgbouncer  pgbouncerCmd  `cmd:"" group:"setup" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
 
-	Man     about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
-	Version kong.VersionFlag `help:"Print the version and exit."`
+	Man     about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
+	JSON    bool         `name:"json" help:"Print the result as JSON. Commands that keep running log as JSON."`
+	Version versionFlag  `help:"Print the version and exit."`
 }
 
 func main() {
-	parser, err := kong.New(&cli{},
+	var flags cli
+	parser, err := kong.New(&flags,
 		kong.Name("hizod"),
 		timespan.Flags(),
 		kong.Groups{"run": "Run:", "recovery": "Disaster recovery:", "setup": "Setup:"},
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.Description("The server of Hizo, a replicated secrets manager."),
-		kong.Vars{"version": about.Build()},
 	)
 	if err != nil {
 		fatal(err)
@@ -56,7 +57,8 @@ func main() {
 	if err != nil {
 		fatal(usageError(err))
 	}
-	if err := ctx.Run(); err != nil {
+	flags.Dev.JSON = flags.JSON
+	if err := ctx.Run(output{stdout: os.Stdout, json: flags.JSON}); err != nil {
 		fatal(err)
 	}
 }

@@ -17,9 +17,9 @@ import (
 // second.
 const minGarbage = 32 << 20
 
-// limitMemory tunes the garbage collector, unless GOGC and GOMEMLIMIT are set. gcPercent determines
-// the heap growth between collections. The soft memory limit is three quarters of the available
-// memory, which leaves the rest for the database and the HSM's library.
+// limitMemory tunes the garbage collector. Unless GOMEMLIMIT is set, it sets the soft memory limit
+// to three quarters of the available memory, leaving a quarter for the database and the HSM's
+// library. Unless GOGC is set, it lets gcPercent determine the heap growth between collections.
 func limitMemory() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(availableMemory(os.DirFS("/")) / 4 * 3)
@@ -42,16 +42,17 @@ func paceCollector(struct{}) {
 	runtime.AddCleanup(new([32]byte), paceCollector, struct{}{})
 }
 
-// gcPercent returns GOGC for a heap with the given numbers of live and scannable bytes. It lets the
-// heap double, not counting large pointer-free buffers. Those cost the collector nothing, and each
-// running password hash holds a 64 MiB buffer.
+// gcPercent returns the GOGC value for a heap with the given numbers of live and scannable bytes.
+// Like Go's default, it lets the heap double between collections. However, it does not count large
+// pointer-free buffers, which the collector need not scan. Otherwise the 64 MiB buffer of each
+// running password hash would inflate the heap.
 func gcPercent(live, scanned uint64) int {
 	garbage := max(minGarbage, min(live, 2*scanned))
 	return int(max(1, 100*garbage/max(live, 4<<20))) // the Go runtime treats any smaller heap as 4 MiB
 }
 
-// availableMemory returns the machine's memory in bytes, or the lowest limit of this process's
-// control groups (cgroups(7)).
+// availableMemory returns the memory available to this process, in bytes: the machine's memory or
+// the lowest limit of the process's control groups (cgroups(7)), whichever is less.
 func availableMemory(root fs.FS) int64 {
 	least := int64(math.MaxInt64)
 	lower := func(text string, unit int64) {

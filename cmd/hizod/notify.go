@@ -21,8 +21,8 @@ type notifier struct {
 	log  *slog.Logger
 }
 
-// newNotifier connects to the service manager. It removes the socket from the environment, so that
-// rotation commands cannot send notifications as hizod.
+// newNotifier connects to the service manager. It removes NOTIFY_SOCKET from the environment, so
+// that the programs that hizod runs to rotate secrets cannot send notifications on its behalf.
 func newNotifier(log *slog.Logger) *notifier {
 	path := os.Getenv("NOTIFY_SOCKET")
 	os.Unsetenv("NOTIFY_SOCKET")
@@ -46,7 +46,8 @@ func (n *notifier) send(state string) {
 	}
 }
 
-// follow reports that the node is ready, and then every change of its state until ctx is done.
+// follow tells the service manager that the node is ready, and then reports every change of the
+// node's status until ctx is done.
 func (n *notifier) follow(ctx context.Context, status func() cluster.Status) {
 	if n.conn == nil {
 		return

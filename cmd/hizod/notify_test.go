@@ -80,7 +80,7 @@ func TestDescribe(t *testing.T) {
 }
 
 // Without a service manager, the notifier is a no-op.
-func TestNotifyNobody(t *testing.T) {
+func TestNotifyWithoutSocket(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
 	newNotifier(slog.New(slog.DiscardHandler)).follow(t.Context(), func() cluster.Status {
 		t.Error("the state was looked at for nobody")

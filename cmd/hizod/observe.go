@@ -22,8 +22,8 @@ type observability struct {
 	traces *observe.Traces
 }
 
-// defaultSample is the fraction of calls that are traced. Tracing a call costs more than the call
-// itself.
+// defaultSample is the default fraction of calls that are traced. It is low, because tracing a call
+// costs more than the call itself.
 const defaultSample = 0.01
 
 func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err error) {
@@ -68,7 +68,7 @@ func (o observability) Stopping() {
 	}
 }
 
-// Tracer returns the receiver for traces of API calls, or nil.
+// Tracer returns the tracer for API calls, or nil if tracing is disabled.
 func (o observability) Tracer() gate.Tracer {
 	if o.traces == nil {
 		return nil

@@ -35,8 +35,8 @@ import (
 //
 // testdata/olddata holds one archive for each tagged release. To add an archive, build hizo and
 // hizod at that tag and follow the instructions in testdata/olddata/make.sh. Never replace the
-// archive of a tag. Only unreleased.tar.gz may be regenerated, because formats are frozen only by a
-// tag.
+// archive of a tagged release. Only unreleased.tar.gz may be regenerated, because formats can still
+// change until they are released.
 func TestOldData(t *testing.T) {
 	archives, err := filepath.Glob("testdata/olddata/*.tar.gz")
 	if err != nil || len(archives) == 0 {
@@ -59,8 +59,8 @@ func TestOldData(t *testing.T) {
 	}
 }
 
-// A data directory or a backup from before the first release is refused, and no file changes.
-func TestPrereleaseDataIsRefused(t *testing.T) {
+// A data directory or a backup from before the first release is rejected, and no file changes.
+func TestPrereleaseDataIsRejected(t *testing.T) {
 	c, log := unpack(t, "testdata/prerelease.tar.gz"), slog.New(slog.DiscardHandler)
 	backups, err := filepath.Glob(c.path("backups", "*"))
 	if err != nil || len(backups) != 1 {
@@ -70,8 +70,8 @@ func TestPrereleaseDataIsRefused(t *testing.T) {
 	before := readTree(t, c.root)
 	for name, err := range map[string]error{
 		"server":                     serve(t.Context(), c.config, log),
-		"recover":                    new(recoverCmd).recover(t.Context(), c.config, log, io.Discard),
-		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log),
+		"recover":                    new(recoverCmd).recover(t.Context(), c.config, log, quiet),
+		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log, quiet),
 		"restore into the directory": recovery.CheckRestorable(c.config.DataDir),
 	} {
 		if text := fmt.Sprint(err); !strings.Contains(text, "`hizo secret export`") ||
@@ -149,16 +149,16 @@ func (c *oldCluster) path(elem ...string) string {
 	return filepath.Join(c.root, filepath.Join(elem...))
 }
 
-func (c *oldCluster) operator(i int, kind string) string {
-	return c.path("operators", strconv.Itoa(i+1)+"."+kind)
+func (c *oldCluster) keyHolder(i int, kind string) string {
+	return c.path("key-holders", strconv.Itoa(i+1)+"."+kind)
 }
 
 func (c *oldCluster) share(i int) (string, error) {
-	identities, err := sharefile.ReadIdentities(c.operator(i, "key"))
+	identities, err := sharefile.ReadIdentities(c.keyHolder(i, "key"))
 	if err != nil {
 		return "", err
 	}
-	return sharefile.Read(c.operator(i, "share"), identities)
+	return sharefile.Read(c.keyHolder(i, "share"), identities)
 }
 
 func (c *oldCluster) text(t *testing.T, name string) string {
@@ -275,7 +275,7 @@ func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	}
 	train := c.client(t, c.config, login.GetToken())
 	got, err := inject.Fetch(c.change(t), train.Secrets(), inject.Request{
-		Pipeline: true, Sealed: []inject.Sealed{{Name: "API_KEY", Text: c.text(t, "api-key.seal")}},
+		Pipeline: true, Encrypted: []inject.EncryptedVariable{{Name: "API_KEY", Text: c.text(t, "api-key.enc")}},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -284,7 +284,7 @@ func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	for _, v := range got.Variables {
 		values[v.Name] = string(v.Value.Reveal())
 	}
-	if len(values) != 2 || values["API_KEY"] != "sealed-in-2026" || values["DB_PASSWORD"] != "password-5" {
+	if len(values) != 2 || values["API_KEY"] != "encrypted-in-2026" || values["DB_PASSWORD"] != "password-5" {
 		t.Errorf("the workload got %q", values)
 	}
 }
@@ -327,11 +327,14 @@ func (c *oldCluster) restore(t *testing.T) {
 		"hizo.hizobackup": backups[0], "trust": c.path("trust"),
 	}).Restore
 	r.TrustOutput = c.path("new-trust")
-	r.ShareFile = []string{c.operator(0, "share"), c.operator(2, "share")}
-	r.Identity = []string{c.operator(0, "key"), c.operator(2, "key")}
-	if err := r.restore(t.Context(), config, slog.New(slog.DiscardHandler)); err != nil {
+	r.ShareFile = []string{c.keyHolder(0, "share"), c.keyHolder(2, "share")}
+	r.Identity = []string{c.keyHolder(0, "key"), c.keyHolder(2, "key")}
+	var printed bytes.Buffer
+	out := output{stdout: &printed, json: true}
+	if err := r.restore(t.Context(), config, slog.New(slog.DiscardHandler), out); err != nil {
 		t.Fatal(err)
 	}
+	jsonField(t, printed.Bytes(), "trust")
 	cl := c.start(t, config)
 	for i := range 2 {
 		share, err := c.share(i)

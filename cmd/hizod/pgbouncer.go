@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/target/postgres"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pgbouncerCmd runs a postgres.Companion next to PgBouncer. It needs no Hizo node and no login, and
-// is safe to kill at any time.
+// pgbouncerCmd runs a postgres.Companion, a small server that updates PgBouncer's auth_file when
+// Hizo rotates a database password. It runs on the PgBouncer machine, needs neither a local Hizo
+// node nor a Hizo login, and is safe to kill at any time.
 type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
@@ -34,16 +36,16 @@ type pgbouncerCmd struct {
 // file descriptors needed to write auth_file.
 const companionConnections = 64
 
-func (c *pgbouncerCmd) Run() error {
+func (c *pgbouncerCmd) Run(out output) error {
 	listener, err := net.Listen("tcp", c.Listen)
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
-	return c.serve(listener)
+	return c.serve(listener, out.logger(config.Log{Level: "info"}))
 }
 
-func (c *pgbouncerCmd) serve(listener net.Listener) error {
+func (c *pgbouncerCmd) serve(listener net.Listener, log *slog.Logger) error {
 	if c.NoTLS != (c.TLSCert == "") || c.NoTLS != (c.TLSKey == "") {
 		return errors.New("give either --tls-cert and --tls-key, or --no-tls")
 	}
@@ -60,11 +62,10 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	if err != nil {
 		return err
 	}
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
-		// debug level, because unauthenticated clients can trigger these errors; a node logs its
-		// own failed handshakes
+		// Log HTTP server errors only at debug level, because unauthenticated clients can trigger
+		// them. If a Hizo node's TLS handshake fails, that node logs the failure on its own side.
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),

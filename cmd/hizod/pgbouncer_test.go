@@ -2,6 +2,7 @@ package main
 
 import (
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -18,7 +19,8 @@ func TestCompanionSharesItsConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	go func() { _ = (&pgbouncerCmd{AuthFile: file, KeyFile: file, NoTLS: true}).serve(listener) }()
+	companion := &pgbouncerCmd{AuthFile: file, KeyFile: file, NoTLS: true}
+	go func() { _ = companion.serve(listener, slog.New(slog.DiscardHandler)) }()
 	responded := func(from string, tries int) (n int) {
 		for range tries {
 			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp",

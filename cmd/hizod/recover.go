@@ -19,31 +19,31 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// probeTimeout is how long to wait for a node that is declared lost before concluding that it is
-// unreachable.
+// probeTimeout is the timeout for connecting to a node that the operator has declared lost. After
+// that time, the node counts as unreachable.
 const probeTimeout = 2 * time.Second
 
 type recoverCmd struct {
 	Config  string   `required:"" type:"path" help:"Configuration file (YAML) of a remaining node, which must not be running."`
 	Report  []string `sep:"none" placeholder:"TEXT|FILE" help:"The report that this command printed on another remaining node, or a file with it; repeat for each node."`
-	GiveUp  []string `placeholder:"NODE" help:"A node that is permanently lost; repeat for each. It is removed from the cluster and must never start with its old disk again."`
+	Abandon []string `placeholder:"NODE" help:"A node that is permanently lost; repeat for each. It is removed from the cluster and must never start with its old disk again."`
 	By      string   `placeholder:"NAME" help:"Your name, for the audit log."`
 	Reason  string   `placeholder:"TEXT" help:"Reason for the recovery, for the audit log."`
 	Confirm string   `placeholder:"CODE" help:"Carry out the plan that this command printed with this code."`
 }
 
 // Run prints the node's state or a recovery plan. It makes changes only with --confirm.
-func (c *recoverCmd) Run() error {
+func (c *recoverCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return c.recover(ctx, cfg, cfg.Log.NewLogger(os.Stderr), os.Stdout)
+	return c.recover(ctx, cfg, out.logger(cfg.Log), out)
 }
 
-func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.Logger, out io.Writer) (err error) {
+func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.Logger, out output) (err error) {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 	if plan := o.Unfinished(); plan != nil {
 		return c.finish(ctx, o, plan, *o.State.Begun, out)
 	}
-	if len(c.GiveUp) == 0 && len(c.Report) == 0 {
+	if len(c.Abandon) == 0 && len(c.Report) == 0 {
 		return c.printState(o, out)
 	}
 	plan, err := c.plan(o)
@@ -71,30 +71,31 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	if c.Confirm != plan.Code {
-		printPlan(out, o.State, plan)
+		printPlan(out.notes(), o.State, plan)
 		if c.Confirm != "" {
 			return fmt.Errorf(
 				"--confirm %s belongs to another plan: nothing was changed; use the code of the plan above", c.Confirm)
 		}
-		return nil
+		return out.printJSON(planFields("planned", plan))
 	}
 	if err := o.Apply(ctx, plan, time.Now()); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node,
+	fmt.Fprintf(out.notes(), "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node,
 		o.State.ClusterName, o.State.LastIndex)
-	return c.printNextSteps(out, c.GiveUp)
+	printNextSteps(out.notes(), c.Abandon)
+	return out.printJSON(planFields("recovered", plan))
 }
 
-// finisher finishes a recovery that was interrupted (cluster.Offline).
+// finisher completes an interrupted recovery. *recovery.Offline implements it.
 type finisher interface {
 	Finish(ctx context.Context, code string) error
 }
 
-// finish completes an interrupted recovery, which may have started days ago. The nodes that were
-// declared lost must still be unreachable.
+// finish completes an interrupted recovery. The recovery may have started days ago, so finish
+// checks again that the nodes declared lost are unreachable.
 func (c *recoverCmd) finish(
-	ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out io.Writer,
+	ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out output,
 ) error {
 	if err := checkUnreachable(ctx, plan); err != nil {
 		return fmt.Errorf("a recovery was begun here and is not finished: %w. If those nodes are a cluster again without this node, "+
@@ -103,17 +104,17 @@ func (c *recoverCmd) finish(
 	switch c.Confirm {
 	case plan.Code:
 	case "":
-		fmt.Fprintf(out,
+		fmt.Fprintf(out.notes(),
 			"A recovery of this node was begun %s by %s (%s) and is not finished; until it is, hizod does not start.\n",
 			time.UnixMilli(begun.At).UTC().Format(time.RFC3339), begun.By, begun.Reason)
 		for _, m := range plan.Lost {
-			fmt.Fprintf(out, "  given up     %-10s %s\n", m.ID, m.PeerAddr)
+			fmt.Fprintf(out.notes(), "  abandoned    %-10s %s\n", m.ID, m.PeerAddr)
 		}
-		fmt.Fprintln(out,
+		fmt.Fprintln(out.notes(),
 			"If one of them has come back since, stop it permanently. If they are a cluster again without this node, wipe this one instead and let it")
-		fmt.Fprintf(out, "join as a new one. To finish the recovery: hizod recover --config FILE --confirm %s\n",
+		fmt.Fprintf(out.notes(), "join as a new one. To finish the recovery: hizod recover --config FILE --confirm %s\n",
 			plan.Code)
-		return nil
+		return out.printJSON(planFields("unfinished", plan))
 	default:
 		return fmt.Errorf("--confirm %s belongs to another plan than the one that was begun: nothing was changed",
 			c.Confirm)
@@ -121,33 +122,41 @@ func (c *recoverCmd) finish(
 	if err := o.Finish(ctx, c.Confirm); err != nil {
 		return err
 	}
-	fmt.Fprintln(out, "The recovery that was begun here is finished.")
-	return c.printNextSteps(out, begun.GivenUp)
+	fmt.Fprintln(out.notes(), "The recovery that was begun here is finished.")
+	printNextSteps(out.notes(), begun.Abandoned)
+	return out.printJSON(planFields("recovered", plan))
 }
 
 // printState prints the state of the node, and a report to pass to `hizod recover` on another node.
-func (c *recoverCmd) printState(o *recovery.Offline, out io.Writer) error {
+func (c *recoverCmd) printState(o *recovery.Offline, out output) error {
 	report, err := o.Report(time.Now())
 	if err != nil {
 		return err
 	}
 	f := o.State
-	fmt.Fprintf(out, "node      %s of %s (%x)\n", f.Node, f.ClusterName, f.Cluster)
-	fmt.Fprintf(out, "log       ends at entry %d of term %d\n", f.LastIndex, f.LastTerm)
-	fmt.Fprintf(out, "voters    %s; quorum needs %d of them\n", strings.Join(f.Voters, " "), len(f.Voters)/2+1)
-	for _, m := range f.Members {
-		fmt.Fprintf(out, "member    %-10s %s\n", m.ID, m.PeerAddr)
+	if out.json {
+		return out.printJSON(fields{
+			"node": f.Node, "cluster_name": f.ClusterName, "cluster_id": fmt.Sprintf("%x", f.Cluster),
+			"last_index": f.LastIndex, "last_term": f.LastTerm, "voters": f.Voters, "members": memberFields(f.Members),
+			"report": report,
+		})
 	}
-	fmt.Fprintf(out, "report    %s\n\n", report)
-	fmt.Fprintln(out,
+	fmt.Fprintf(out.stdout, "node      %s of %s (%x)\n", f.Node, f.ClusterName, f.Cluster)
+	fmt.Fprintf(out.stdout, "log       ends at entry %d of term %d\n", f.LastIndex, f.LastTerm)
+	fmt.Fprintf(out.stdout, "voters    %s; quorum needs %d of them\n", strings.Join(f.Voters, " "), len(f.Voters)/2+1)
+	for _, m := range f.Members {
+		fmt.Fprintf(out.stdout, "member    %-10s %s\n", m.ID, m.PeerAddr)
+	}
+	fmt.Fprintf(out.stdout, "report    %s\n\n", report)
+	fmt.Fprintln(out.stdout,
 		"Nothing was changed. Do this on every node that is left, and recover on the one whose log ends at the highest term,")
-	fmt.Fprintln(out, "then the highest entry, with the reports of the others:")
-	fmt.Fprintln(out, "  hizod recover --config FILE --report REPORT... --give-up NODE... --by NAME --reason TEXT")
+	fmt.Fprintln(out.stdout, "then the highest entry, with the reports of the others:")
+	fmt.Fprintln(out.stdout, "  hizod recover --config FILE --report REPORT... --abandon NODE... --by NAME --reason TEXT")
 	return nil
 }
 
 func (c *recoverCmd) plan(o *recovery.Offline) (*recovery.Plan, error) {
-	req := recovery.Request{GiveUp: c.GiveUp, By: c.By, Reason: c.Reason, Now: time.Now()}
+	req := recovery.Request{Abandon: c.Abandon, By: c.By, Reason: c.Reason, Now: time.Now()}
 	for _, text := range c.Report {
 		if !strings.HasPrefix(text, "hizorecover") {
 			data, err := readReport(text)
@@ -162,7 +171,7 @@ func (c *recoverCmd) plan(o *recovery.Offline) (*recovery.Plan, error) {
 }
 
 // readReport extracts a node's report from a file, which may hold the whole output of `hizod
-// recover`.
+// recover`, as text or JSON.
 func readReport(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -173,7 +182,7 @@ func readReport(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for field := range strings.FieldsSeq(string(data)) {
+	for field := range strings.FieldsSeq(strings.ReplaceAll(string(data), `"`, " ")) {
 		if strings.HasPrefix(field, "hizorecover") {
 			return field, nil
 		}
@@ -181,9 +190,10 @@ func readReport(path string) (string, error) {
 	return "", fmt.Errorf("%s holds no report: save the output of `hizod recover` on the other node in it", path)
 }
 
-// checkUnreachable returns an error if a node that is declared lost accepts connections. It could
-// form a quorum with others, which would result in two clusters with the same name. A new, empty
-// node at the old address also accepts connections, and must be stopped too.
+// checkUnreachable returns an error if a node that was declared lost still accepts connections.
+// Such a node could form a quorum with other nodes, which would result in two clusters with the
+// same name (split brain). The check cannot tell a new, empty node at the same address from the
+// lost one, so that node must be stopped too.
 func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -222,15 +232,15 @@ func printPlan(out io.Writer, f recovery.NodeState, plan *recovery.Plan) {
 			s.LastTerm, s.At.UTC().Format(time.RFC3339))
 	}
 	for _, m := range plan.Lost {
-		fmt.Fprintf(out, "  given up     %-10s %s\n", m.ID, m.PeerAddr)
+		fmt.Fprintf(out, "  abandoned    %-10s %s\n", m.ID, m.PeerAddr)
 	}
 	fmt.Fprint(out, `
 What this means:
-  - Data that only the given-up nodes had is lost, even if it was acknowledged: values, revocations, policy changes and
+  - Data that only the abandoned nodes had is lost, even if it was acknowledged: values, revocations, policy changes and
     audit records. A user whose permissions were removed just before the failure may have them again.
   - The last entries of this log take effect, although their clients may have been told that the outcome is unknown.
-  - Never start the given-up nodes with their old disks again. Enough of them would form a second cluster.
-  - Key holders have to unseal the cluster. Then it rotates the root key, so that the given-up nodes' shares are useless.
+  - Never start the abandoned nodes with their old disks again. Enough of them would form a second cluster.
+  - Key holders have to unseal the cluster. Then it rotates the root key, so that the abandoned nodes' shares are useless.
   - The audit log records who did this, when and why. Verifying the log fails at this record until the trust file
     knows about it: see docs/recovery.md.
 
@@ -238,13 +248,30 @@ What this means:
 	fmt.Fprintf(out, "Nothing was changed. To do it, repeat the command with --confirm %s\n", plan.Code)
 }
 
-func (c *recoverCmd) printNextSteps(out io.Writer, givenUp []string) error {
+// planFields returns the JSON form of a recovery plan. The status argument is "planned",
+// "unfinished" or "recovered".
+func planFields(status string, plan *recovery.Plan) fields {
+	survivors := []fields{}
+	for _, s := range plan.Survivors {
+		survivors = append(survivors, fields{"node": s.ID, "last_index": s.LastIndex, "last_term": s.LastTerm})
+	}
+	return fields{"status": status, "code": plan.Code, "survivors": survivors, "lost": memberFields(plan.Lost)}
+}
+
+func memberFields(members []fsm.Member) []fields {
+	list := []fields{}
+	for _, m := range members {
+		list = append(list, fields{"node": m.ID, "peer_addr": m.PeerAddr})
+	}
+	return list
+}
+
+func printNextSteps(out io.Writer, abandoned []string) {
 	fmt.Fprintf(out, `Now:
   1. start hizod here, with the same configuration
   2. hizo cluster unseal: key holders enter their shares
   3. start the other nodes that are left, and see them come back: hizo cluster members
   4. wipe the disks of %s, and let new nodes join: hizo cluster join-token
 docs/recovery.md says what to look at afterwards.
-`, strings.Join(givenUp, ", "))
-	return nil
+`, strings.Join(abandoned, ", "))
 }

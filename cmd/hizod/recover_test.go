@@ -35,7 +35,7 @@ func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer back.Close()
-	begun := fsm.Recovered{By: "alice", Reason: "fire", GivenUp: []string{"n2", "n3"}}
+	begun := fsm.Recovered{By: "alice", Reason: "fire", Abandoned: []string{"n2", "n3"}}
 	for name, test := range map[string]struct {
 		addr, confirm string
 		want          string // text expected in the output or the error
@@ -49,7 +49,7 @@ func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 		plan := &recovery.Plan{Code: "c0de", Lost: []fsm.Member{{ID: "n2", PeerAddr: test.addr}, {ID: "n3"}}}
 		var out strings.Builder
 		var carried finished
-		err := (&recoverCmd{Confirm: test.confirm}).finish(t.Context(), &carried, plan, begun, &out)
+		err := (&recoverCmd{Confirm: test.confirm}).finish(t.Context(), &carried, plan, begun, output{stdout: &out})
 		text := out.String()
 		if err != nil {
 			text += err.Error()

@@ -44,18 +44,19 @@ const restoreExample = "hizod restore hizo.hizobackup --config hizod.yaml --trus
 // Help implements kong.HelpProvider.
 func (*restoreCmd) Help() string { return "Example:\n\n  " + restoreExample }
 
-// Run restores into the data directory of a node that is not running and belongs to no cluster.
-func (c *restoreCmd) Run() error {
+// Run restores a backup into a node's data directory. The node must be stopped and must not belong
+// to a cluster.
+func (c *restoreCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return c.restore(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
+	return c.restore(ctx, cfg, out.logger(cfg.Log), out)
 }
 
-func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
+func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.Logger, out output) error {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
@@ -114,7 +115,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeIdentity(cfg.DataDir, s), c.printResult(cfg, trust, done))
+	return errors.Join(writeIdentity(cfg.DataDir, s), c.printResult(cfg, trust, done, out))
 }
 
 func (c *restoreCmd) trust() (audit.Trust, error) {
@@ -125,8 +126,9 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 	return audit.ParseTrust(string(text))
 }
 
-// readCheckpoint reads the external checkpoint that the backup's audit log is compared with. It
-// returns nil if none is given.
+// readCheckpoint reads the audit log checkpoint in the --checkpoint file, which was stored outside
+// the cluster. The backup's audit log is later compared with it. readCheckpoint returns nil if the
+// flag is not set.
 func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
@@ -172,7 +174,8 @@ func checkTime(now time.Time, h backup.Header, outside *recovery.Head, stated ti
 	return err
 }
 
-// findBackup finds the backup as a file, or in the configured backup destination.
+// findBackup returns a function that opens the backup. It looks for a local file first, and then in
+// the configured backup destination.
 func (c *restoreCmd) findBackup(ctx context.Context, cfg *config.Config) (func() (io.ReadCloser, error), error) {
 	_, err := os.Stat(c.Backup)
 	if err == nil {
@@ -192,7 +195,7 @@ func (c *restoreCmd) findBackup(ctx context.Context, cfg *config.Config) (func()
 	return func() (io.ReadCloser, error) { return destination.Open(ctx, c.Backup) }, nil
 }
 
-// verifyBackup checks the backup against the trust file.
+// verifyBackup verifies the backup, using the cluster's trust file as the trust anchor.
 func verifyBackup(open func() (io.ReadCloser, error), trust audit.Trust) (audit.BackupReport, error) {
 	r, err := open()
 	if err != nil {
@@ -206,8 +209,8 @@ func verifyBackup(open func() (io.ReadCloser, error), trust audit.Trust) (audit.
 	return report, nil
 }
 
-// collectShares collects enough of the key holders' unseal shares and combines them. It rejects an
-// invalid share immediately and says which share it was.
+// collectShares reads the key holders' unseal shares until it has the required number, and combines
+// them. An invalid share is rejected immediately, with an error that identifies it.
 func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []int, err error) {
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(h.Deal); err != nil {
@@ -296,8 +299,9 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 }
 
 // printResult writes the new trust file and prints the next steps.
-func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done recovery.Restored) error {
-	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // add the restores that the old trust file does not list yet
+func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done recovery.Restored, out output) error {
+	// add this restore, and any earlier restores that the trust file does not list yet
+	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) {
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)
 		}
@@ -315,14 +319,15 @@ func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done rec
   5. look at the rotations, which are paused: hizo rotation list
 Verify the audit log from now on with this trust file:
 `, cfg.DataDir, c.Config)
+	result := fields{"node": cfg.Node, "trust": trust.String(), "audit_record": done.Record, "lost_records": done.Lost}
 	if c.TrustOutput == "" {
-		fmt.Println(trust.String())
-		return nil
+		return out.print(result, "%s\n", trust.String())
 	}
 	if err := os.WriteFile(c.TrustOutput, []byte(trust.String()+"\n"), 0o644); err != nil {
-		fmt.Println(trust.String()) // this output is the only copy of the new trust file
+		// print the new trust file instead, so that it is not lost
+		_ = out.print(result, "%s\n", trust.String())
 		return fmt.Errorf("the cluster is restored, but its trust file was not written: keep the line above: %w", err)
 	}
 	fmt.Fprintln(os.Stderr, "  "+c.TrustOutput)
-	return nil
+	return out.printJSON(result)
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// identityFile, in data_dir, holds the fingerprint of the node's identity key.
+// identityFile is the name of the file in data_dir that holds the fingerprint of the node's
+// identity key.
 const identityFile = "identity"
 
 // openNodeSeal opens the configured seal (HSM, TPM or key file). If data_dir belongs to a cluster
@@ -51,8 +52,8 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	return s, err
 }
 
-// writeIdentity writes the identity file. Call it only after package cluster has accepted the seal
-// for this data_dir.
+// writeIdentity writes the fingerprint of the seal's identity key to identityFile. Call it only
+// after package cluster has confirmed that the seal belongs to this data directory.
 func writeIdentity(dataDir string, s seal.Seal) error {
 	fp, err := seal.Fingerprint(s.Identity())
 	if err != nil {
@@ -68,12 +69,12 @@ func writeIdentity(dataDir string, s seal.Seal) error {
 	return os.Chmod(path, 0o644)
 }
 
-// stopAtRefusedPIN shuts the node down if the HSM rejects the PIN while the node is running,
-// because the PIN file is read only at startup.
-func stopAtRefusedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
-	if token, ok := s.(interface{ Refused() <-chan error }); ok {
+// stopAtRejectedPIN shuts the node down if the HSM rejects the PIN while the node is running. The
+// node could not recover without a restart, because it reads the PIN file only at startup.
+func stopAtRejectedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
+	if token, ok := s.(interface{ Rejected() <-chan error }); ok {
 		select {
-		case err := <-token.Refused():
+		case err := <-token.Rejected():
 			stop(err)
 		case <-ctx.Done():
 		}

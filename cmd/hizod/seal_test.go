@@ -62,8 +62,8 @@ func (n *tokenNode) read(path string) string {
 	return string(text)
 }
 
-// start runs hizod. The first returned function waits until the process fails on its own with the
-// given text. The second returns the output.
+// start runs hizod and returns two functions. The `fails` function waits until the process fails on
+// its own with the given text. The `output` function returns what the process has printed.
 func (n *tokenNode) start(command string) (fails func(words string), output func() string) {
 	program, err := buildServer()
 	n.must(err)
@@ -132,15 +132,15 @@ func TestTokenFaults_Slow(t *testing.T) {
 	await(t, "the node to unseal itself", func() bool { return strings.Contains(output(), "unsealed") })
 	logins = n.module.Logins()
 	n.module.Set("changed-pin", "device-error")
-	fails("refused the PIN")
+	fails("rejected the PIN")
 	n.fails("has not changed", "server")
 	if tries := n.module.Logins() - logins; tries != 1 {
 		t.Errorf("the old PIN was tried %d times", tries)
 	}
 }
 
-// A node whose HSM can only sign must write neither a bootstrap file nor a fingerprint, so that it
-// can neither be initialized nor get a join token.
+// A node whose HSM can sign but not wrap keys must not write a bootstrap file or a fingerprint.
+// Without them, it cannot be initialized or get a join token.
 func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	needs(t, "softhsm")
 	token, err := softhsm.Provision(t.TempDir(), "hizo-n1")
@@ -162,8 +162,9 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	}
 }
 
-// A member whose TPM state file is missing must not get new keys. They would hide the problem, use
-// up TPM storage, and take the place of the state file that must be restored.
+// A member whose TPM state file is missing must not get new keys. New keys would hide the problem
+// and use up TPM storage, and their state file would take the place of the one that must be
+// restored.
 func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	data := t.TempDir()
 	n := &tokenNode{t: t,

@@ -36,7 +36,7 @@ type serverCmd struct {
 }
 
 // Run serves until SIGINT or SIGTERM.
-func (c *serverCmd) Run() error {
+func (c *serverCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
@@ -44,7 +44,7 @@ func (c *serverCmd) Run() error {
 	limitMemory()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return serve(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
+	return serve(ctx, cfg, out.logger(cfg.Log))
 }
 
 // serve runs one node. It starts the components in dependency order and stops them in reverse: the
@@ -98,7 +98,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
-	// in the background, so that a hung file server cannot block startup
+	// Mark the audit sink directories in the background. They may be on a network file system, and
+	// a hung file server must not block startup.
 	go markSinkDirectories(cfg.Audit, cfg.Node, log)
 	tasks := []cluster.LeaderTask{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
 	if backups != nil {
@@ -172,7 +173,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		}
 	}()
 	go boot.removeOnceInitialized(running, log, node)
-	go stopAtRefusedPIN(running, s, cancel)
+	go stopAtRejectedPIN(running, s, cancel)
 	go manager.follow(running, node.Status)
 
 	<-running.Done()
@@ -192,8 +193,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	return context.Cause(running)
 }
 
-// listenClients opens the clients' port. With clients.splice, a follower passes its connections on
-// to the leader.
+// listenClients opens the client port. If clients.splice is set, a follower forwards the port's
+// connections to the leader.
 func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux *transport.Mux) (net.Listener, error) {
 	l, err := net.Listen("tcp", cfg.Clients.Listen)
 	if err != nil {
@@ -213,7 +214,8 @@ func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *
 	})
 }
 
-// joinCluster waits for the file with the join token and tries to join until this node is a member.
+// joinCluster waits for the join token file to appear, and then keeps trying to join the cluster
+// until it succeeds.
 func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node *cluster.Node, fp string) error {
 	if cfg.Join == nil || node.Initialized() {
 		return nil

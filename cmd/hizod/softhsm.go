@@ -18,18 +18,20 @@ type softhsmCmd struct {
 	Label  string `xor:"which" required:"" help:"Label of the token. A random PIN is written to DIR/LABEL.pin."`
 }
 
-// Run creates a SoftHSM2 token unless it already exists. It avoids softhsm2-util, which either
-// prompts for the PIN or exposes it in the process list.
-func (c *softhsmCmd) Run() error {
+// Run creates a SoftHSM2 token unless it already exists. It does not use softhsm2-util, because
+// that tool either prompts for the PIN or exposes the PIN in the process list.
+func (c *softhsmCmd) Run(out output) error {
 	token, err := c.provision()
 	if err != nil {
 		return err
 	}
-	fmt.Printf("token %s with serial %s; hizod finds it by %s\n", token.Label, token.Serial, token.Env())
+	text := fmt.Sprintf("token %s with serial %s; hizod finds it by %s\n", token.Label, token.Serial, token.Env())
 	if token.PINFile != "" {
-		fmt.Printf("its PIN is in %s\n", token.PINFile)
+		text += fmt.Sprintf("its PIN is in %s\n", token.PINFile)
 	}
-	return nil
+	return out.print(fields{
+		"label": token.Label, "serial": token.Serial, "softhsm2_conf": token.Conf, "pin_file": token.PINFile,
+	}, "%s", text)
 }
 
 func (c *softhsmCmd) provision() (softhsm.Token, error) {

@@ -42,8 +42,9 @@ func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
 
 type tpmPrepareCmd struct{}
 
-// Run generates the keys unless they exist, and prints where they are.
-func (*tpmPrepareCmd) Run(parent *tpmCmd) error {
+// Run generates the node's keys in the TPM unless they already exist, and prints where they are
+// stored.
+func (*tpmPrepareCmd) Run(parent *tpmCmd, out output) error {
 	node, cfg, err := parent.load()
 	if err != nil {
 		return err
@@ -61,15 +62,19 @@ func (*tpmPrepareCmd) Run(parent *tpmCmd) error {
 	if cfg.Boot != nil {
 		binding = fmt.Sprintf("bound to approved values of the PCRs %v", cfg.Boot.PCRs)
 	}
-	fmt.Printf("The keys of node %s are in %s (%s, firmware %s).\n", node, d.Name, d.Product, d.Version)
-	fmt.Printf("identity    %s\nstate file  %s\nboot state  %s\n", fp, cfg.File, binding)
-	return nil
+	result := fields{
+		"node": node, "tpm": d.Name, "product": d.Product, "firmware": d.Version, "fingerprint": fp,
+		"state_file": cfg.File, "bound_to_boot_state": cfg.Boot != nil,
+	}
+	return out.print(result,
+		"The keys of node %s are in %s (%s, firmware %s).\nidentity    %s\nstate file  %s\nboot state  %s\n",
+		node, d.Name, d.Product, d.Version, fp, cfg.File, binding)
 }
 
 type tpmBootStateCmd struct{}
 
 // Run prints the values of the configured PCRs.
-func (*tpmBootStateCmd) Run(parent *tpmCmd) error {
+func (*tpmBootStateCmd) Run(parent *tpmCmd, out output) error {
 	_, cfg, err := parent.load()
 	if err != nil {
 		return err
@@ -87,8 +92,7 @@ func (*tpmBootStateCmd) Run(parent *tpmCmd) error {
 				"hizod: warning: nothing was measured into PCR %d, so it says nothing about what has booted\n", pcr)
 		}
 	}
-	fmt.Println(state)
-	return nil
+	return out.print(fields{"boot_state": state.String()}, "%s\n", state)
 }
 
 type tpmApproveCmd struct {
@@ -102,7 +106,7 @@ const tpmApproveExample = "hizod tpm approve --key approver.key $STATE"
 func (*tpmApproveCmd) Help() string { return "Example:\n\n  " + tpmApproveExample }
 
 // Run prints the line to add to the file of approved boot states.
-func (c *tpmApproveCmd) Run() error {
+func (c *tpmApproveCmd) Run(out output) error {
 	state, err := tpm.ParseBootState(c.State)
 	if err != nil {
 		return err
@@ -121,16 +125,15 @@ func (c *tpmApproveCmd) Run() error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Println(line)
-	return err
+	return out.print(fields{"approval": line}, "%s\n", line)
 }
 
 type tpmRemoveCmd struct {
 	Confirm string `placeholder:"NODE" help:"The name of this node."`
 }
 
-// Run deletes the keys and the state file.
-func (c *tpmRemoveCmd) Run(parent *tpmCmd) error {
+// Run deletes the node's keys from the TPM, and deletes the TPM state file.
+func (c *tpmRemoveCmd) Run(parent *tpmCmd, out output) error {
 	node, cfg, err := parent.load()
 	if err != nil {
 		return err
@@ -145,7 +148,6 @@ func (c *tpmRemoveCmd) Run(parent *tpmCmd) error {
 	if err := tpm.Remove(cfg); err != nil {
 		return err
 	}
-	fmt.Printf("This TPM has no keys of node %s any more. Delete the node's data directory before it joins again.\n",
-		node)
-	return nil
+	return out.print(fields{"node": node, "removed": true},
+		"This TPM has no keys of node %s any more. Delete the node's data directory before it joins again.\n", node)
 }

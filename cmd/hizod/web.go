@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// newWeb returns the configuration of the web UI, or nil if it is off.
+// newWeb returns the configuration of the web UI, or nil if the web UI is disabled.
 func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logger) (*api.WebConfig, error) {
 	if cfg.Web == nil {
 		return nil, nil
@@ -29,7 +29,9 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 	}}
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
-		if errors.Is(err, seal.ErrAuth) { // start without a web key: a restart would not help, and the cluster needs this node's vote
+		// the web UI's key can't be decrypted; start without it, because the cluster may need this
+		// node for quorum
+		if errors.Is(err, seal.ErrAuth) {
 			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`",
 				"error", err)
 			conf.Certificate = func() (*tls.Certificate, error) { return nil, err }
@@ -39,13 +41,15 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 			return nil, err
 		}
 		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
-		// the call logs any problem; the node must serve jobs even if the web UI has no certificate
+		// Load the certificate now, so that any problem is logged at startup. Ignore the error,
+		// because the node must serve API clients even if the web UI has no certificate.
 		_, _ = conf.Certificate()
 	}
 	return conf, nil
 }
 
-// serveWeb serves the web UI in the background, and invokes the callback when a listener stops.
+// serveWeb serves the web UI in the background. When one of its listeners stops, it calls the
+// `ended` function with the error.
 func serveWeb(
 	cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error),
 ) error {
@@ -59,7 +63,10 @@ func serveWeb(
 	leader := func() (id, port string) {
 		id, port = node.ProxyTarget()
 		if _, sealed := node.Keyring(); sealed != nil || port != "" {
-			return "", "" // serve locally, so that the login page shows what this node is waiting for
+			// This node is sealed, or the cluster does not trust it. Serve the browser locally
+			// instead of forwarding it to the leader, so that the login page can show what the node
+			// is waiting for.
+			return "", ""
 		}
 		return id, ""
 	}

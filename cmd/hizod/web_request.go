@@ -12,7 +12,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -29,9 +28,7 @@ type webRequestCmd struct {
 }
 
 // Run prints a certificate request (PKCS #10) for web.name. The first run generates the key.
-func (c *webRequestCmd) Run() error { return c.print(os.Stdout) }
-
-func (c *webRequestCmd) print(out io.Writer) error {
+func (c *webRequestCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
@@ -39,13 +36,14 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	if cfg.Web == nil {
 		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/web.md)", c.Config)
 	}
-	if err := hardenProcess(false); err != nil { // this process will hold the key
+	// Disable core dumps and ptrace first, because this process will hold the web UI's private key.
+	if err := hardenProcess(false); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	s, err := openNodeSeal(cfg, cfg.Log.NewLogger(os.Stderr))
+	s, err := openNodeSeal(cfg, out.logger(cfg.Log))
 	if errors.Is(err, seal.ErrInUse) {
 		return fmt.Errorf("%w: stop the node for this command", err)
 	} else if err != nil {
@@ -62,15 +60,16 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return pem.Encode(out, &pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
+	request := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
+	return out.print(fields{"csr_pem": string(request)}, "%s", request)
 }
 
-// webKeyFile is the file in the data directory that holds the web UI's P-256 key (SEC 1), wrapped
-// by the seal. Signing happens in memory, so the TLS handshakes of unauthenticated clients never
-// reach the HSM.
+// webKeyFile is the file in the data directory that holds the web UI's P-256 key (SEC 1), encrypted
+// by the node's seal. The key is decrypted into memory and used there, so that TLS handshakes from
+// unauthenticated clients put no load on the HSM.
 const webKeyFile = "web-key"
 
-// webKey reads the key, or generates it if there is none.
+// webKey reads the web UI's private key, or generates the key if there is none.
 func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey, error) {
 	path := filepath.Join(dataDir, webKeyFile)
 	der, err := seal.ReadFile(ctx, s, path, webKeyFile)
@@ -104,7 +103,8 @@ type webCertificate struct {
 	problem string // last error that was logged
 }
 
-// get returns the last certificate read from the file that matched the web UI's key and name.
+// get returns the current certificate. If the file is unreadable or does not match the web UI's key
+// and name, it returns the last valid certificate.
 func (w *webCertificate) get() (*tls.Certificate, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

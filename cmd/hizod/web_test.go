@@ -76,7 +76,7 @@ func TestWebWithTheCompanysCertificate(t *testing.T) {
 			`{node: n1, data_dir: %[1]s/data, seal: {type: software}, disk: {reserve_mib: 0}, peers: {listen: '127.0.0.1:%[2]d'},
 clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hizo.example, certificate: %[1]s/web.pem}}`, dir, ports[0], ports[1], ports[2]), 0o600))
 	var request bytes.Buffer
-	must((&webRequestCmd{Config: path}).print(&request))
+	must((&webRequestCmd{Config: path}).Run(output{stdout: &request}))
 	must(os.WriteFile(filepath.Join(dir, "web.csr"), request.Bytes(), 0o600))
 	if _, err := x509.ParseECPrivateKey(sh("cat data/web-key")); err == nil {
 		t.Error("the key is on the disk in the clear")

@@ -36,14 +36,14 @@ import (
 // This file is the only one that lists the implementations of seals, rotation and lease targets,
 // and the transport.
 
-// openSeal opens the configured seal.
+// openSeal opens the configured seal: the HSM, TPM or key file that holds the node's keys.
 func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	switch cfg.Type {
 	case "pkcs11":
 		p := cfg.PKCS11
 		return pkcs11.Open(pkcs11.Config{
 			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
-			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RefusalFile: cfg.RefusalFile, Identity: cfg.Identity,
+			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RejectionFile: cfg.RejectionFile, Identity: cfg.Identity,
 		})
 	case "tpm":
 		t, err := cfg.TPM.Load()
@@ -71,7 +71,7 @@ func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err err
 		p := cfg.PKCS11
 		scratch, err := pkcs11.NewScratch(pkcs11.Config{
 			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile,
-			RefusalFile: cfg.RefusalFile,
+			RejectionFile: cfg.RejectionFile,
 		})
 		if err != nil {
 			return nil, nil, err
@@ -161,7 +161,8 @@ func newRotations(cfg config.Rotation, members *cluster.Directory, log *slog.Log
 	return rotate.New(rotate.Config{Targets: targets, Logger: log}), nil
 }
 
-// leaseUsers returns the kinds of servers on which leases can create users.
+// leaseUsers returns a driver for each kind of database in which Hizo can create temporary users,
+// keyed by the kind.
 func leaseUsers() map[string]target.Users {
 	return map[string]target.Users{
 		"postgresql": postgres.NewUsers(),
@@ -170,8 +171,8 @@ func leaseUsers() map[string]target.Users {
 	}
 }
 
-// newLeases returns the engine that creates users for leases and, while this node is the leader,
-// drops those users.
+// newLeases returns the engine that creates a temporary database user for each lease. While this
+// node is the leader, the engine also drops those users.
 func newLeases(log *slog.Logger) *lease.Engine {
 	return lease.New(lease.Config{Users: leaseUsers(), Logger: log})
 }

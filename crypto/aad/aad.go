@@ -1,9 +1,9 @@
 // Package aad encodes additional authenticated data (AAD): the context that a ciphertext, a MAC or
 // a commitment is bound to. A ciphertext does not decrypt in any other context.
 //
-// A tuple is a domain and any number of fields. A domain names the purpose, for example
-// "hizo/value/v1". Each item is preceded by its length as 4 bytes, big endian, so two different
-// tuples never encode to the same bytes.
+// The context is encoded as a tuple: a domain followed by any number of fields. The domain is a
+// string that names the purpose, for example "hizo/value/v1". Each item is preceded by its length
+// as 4 bytes, big endian, so two different tuples never encode to the same bytes.
 //
 //	tuple  = item(domain) item(field 1) … item(field n)
 //	item x = uint32(len(x)) x
@@ -24,8 +24,8 @@ func Tuple(domain string, fields ...[]byte) []byte {
 	return b
 }
 
-// AppendBytes appends field to b, after its length as 4 big-endian bytes. Start a tuple with
-// AppendString(buf, domain).
+// AppendBytes appends the length of field (4 bytes, big endian) and then field itself to b. To
+// start a tuple, first call AppendString(buf, domain).
 func AppendBytes(b, field []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(field)))
 	return append(b, field...)

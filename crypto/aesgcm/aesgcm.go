@@ -13,7 +13,7 @@ import (
 
 const (
 	format = 1
-	// Overhead is the length of a ciphertext minus that of its plaintext, in bytes.
+	// Overhead is the number of bytes that encryption adds to a plaintext.
 	Overhead = 1 + 12 + 16
 )
 

@@ -45,13 +45,13 @@ func TestFormat(t *testing.T) {
 	}
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejects(t *testing.T) {
 	c := newCipher(t)
 	sealed := c.Seal([]byte("plain"), []byte("here"))
 	if plain, err := c.Open(sealed, []byte("here")); err != nil || string(plain) != "plain" {
 		t.Fatalf("%q, %v", plain, err)
 	}
-	refuse := func(what string, c *aesgcm.Cipher, sealed, aad []byte) {
+	reject := func(what string, c *aesgcm.Cipher, sealed, aad []byte) {
 		t.Helper()
 		if _, err := c.Open(sealed, aad); !errors.Is(err, aesgcm.ErrAuth) {
 			t.Errorf("%s: %v", what, err)
@@ -60,17 +60,17 @@ func TestOpenRefuses(t *testing.T) {
 	for i := range sealed {
 		b := slices.Clone(sealed)
 		b[i] ^= 1
-		refuse("a changed bit", c, b, []byte("here"))
-		refuse("cut short", c, sealed[:i], []byte("here"))
+		reject("a changed bit", c, b, []byte("here"))
+		reject("cut short", c, sealed[:i], []byte("here"))
 	}
-	refuse("longer", c, append(slices.Clone(sealed), 0), []byte("here"))
-	refuse("another aad", c, sealed, []byte("there"))
-	refuse("no aad", c, sealed, nil)
+	reject("longer", c, append(slices.Clone(sealed), 0), []byte("here"))
+	reject("another aad", c, sealed, []byte("there"))
+	reject("no aad", c, sealed, nil)
 	other, err := aesgcm.New(make([]byte, aesgcm.KeySize))
 	if err != nil {
 		t.Fatal(err)
 	}
-	refuse("another key", other, sealed, []byte("here"))
+	reject("another key", other, sealed, []byte("here"))
 }
 
 func TestKeySizes(t *testing.T) {

@@ -4,8 +4,8 @@
 //	crash before the rename   the old content; a temporary file remains until the next write
 //	crash after the rename    the new content, or the old one if the directory was not synced yet
 //
-// When WriteFile has returned without an error, the new content survives a crash. Writer is for
-// large files.
+// When WriteFile has returned without an error, the new content survives a crash. For large files,
+// use Writer.
 package durable
 
 import (
@@ -26,8 +26,8 @@ func WriteFile(path string, content []byte) error {
 
 func write(path string, content []byte, prepare func(*os.File) error) (err error) {
 	temp := path + ".tmp"
-	// Remove the temporary file of an earlier crash instead of reusing it, because its mode or
-	// owner may differ.
+	// A crash may have left a temporary file behind. Remove that file instead of reusing it,
+	// because it may have the wrong mode or owner.
 	if err := os.Remove(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("write %s: %w", path, err)
 	}

@@ -9,16 +9,15 @@ type File interface {
 	Sync() error
 }
 
-// Writer writes a large file and syncs it in small steps. A single sync of gigabytes would stall
-// all other syncs on the same disk for seconds, including those of the Raft log. The caller syncs
-// the file once more at the end, and closes it.
+// Writer writes a large file, and calls Sync each time a fixed number of bytes has been written. A
+// single sync of gigabytes would stall all other syncs on the same disk for seconds, including
+// those of the Raft log. The caller must sync the file once more at the end, and close it.
 type Writer struct {
 	file           File
 	step, unsynced int
 }
 
-// NewWriter returns a Writer that syncs f each time it has written the number of bytes given by
-// step, which must be positive.
+// NewWriter returns a Writer that syncs f after every `step` bytes. The step must be positive.
 func NewWriter(f File, step int) *Writer { return &Writer{file: f, step: step} }
 
 // Write implements io.Writer. It returns the first error of a write or a sync. The caller must then

@@ -11,28 +11,29 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// The private part of an audit record is encrypted by the node that proposes the record:
+// Each audit record has a public part and an encrypted part. The node that creates the record
+// writes the encrypted part in this format:
 //
 //	sealed = scheme(1) generation(4) ciphertext of salt(16) ‖ plaintext
 //
-// An unsealed node uses scheme 3, with a subkey derived from the audit key (keyring.SealSalted),
-// because one audit record per request would exceed the limit of a single key with random nonces.
-// Scheme 1 used the audit key directly and occurs only in old records. A sealed node has no keys,
-// so it uses scheme 2, which encrypts to the replicated audit public key.
+// An unsealed node uses scheme 3, which encrypts with a subkey of the audit key
+// (keyring.SealSalted). Subkeys are needed because every request has an audit record, and one
+// AES-GCM key may encrypt only a limited number of messages. A sealed node has no access to the
+// keys. It uses scheme 2, which encrypts to the cluster's audit public key.
 //
-// The audit log's Merkle tree holds hashes of these bytes. The salt prevents guessing a private
-// part from its hash.
+// The audit log's Merkle tree holds hashes of these bytes. The salt prevents guessing the plaintext
+// from such a hash.
 const (
-	auditKeyring = 1
-	auditHPKE    = 2
-	auditSalted  = 3
-	saltSize     = 16
-	auditHead    = 5
+	auditHPKE   = 2
+	auditSalted = 3
+	saltSize    = 16
+	auditHead   = 5
 )
 
-// ErrAuditBody means that an encrypted private part is truncated or has an unknown scheme.
+// ErrAuditBody means that the encrypted part of an audit record is truncated or has an unknown
+// scheme.
 var ErrAuditBody = errors.New(
-	"not the private part of an audit record in a known form: was it written by a newer release?")
+	"not the encrypted part of an audit record in a known form: was it written by a newer release?")
 
 func auditAAD(cluster [16]byte, scheme byte, generation uint32, bind []byte) []byte {
 	b := aad.AppendString(make([]byte, 0, 96+len(bind)), "hizo/audit/body/v1")
@@ -48,9 +49,9 @@ func salted(body []byte) []byte {
 	return append(b, body...)
 }
 
-// SealAudit encrypts body, the private part of an audit record, under the given generation of the
-// keyring.Audit key. bind is the record's public part, from AuditBind. The result is 66 bytes
-// longer than body.
+// SealAudit encrypts body with the given generation of the keyring.Audit key, and returns the
+// encrypted part of an audit record. The bind argument is the record's public part, as encoded by
+// AuditBind. The result is 66 bytes longer than body.
 //
 // It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
 // keyring.ErrClosed.
@@ -59,20 +60,20 @@ func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byt
 	sealed, err := kr.SealSalted(keyring.Audit, generation, plain,
 		auditAAD(kr.Cluster(), auditSalted, generation, bind))
 	if err != nil {
-		return nil, fmt.Errorf("encrypt the private part of an audit record: %w", err)
+		return nil, fmt.Errorf("encrypt the encrypted part of an audit record: %w", err)
 	}
 	return auditBody(auditSalted, generation, sealed), nil
 }
 
-// SealAuditTo is like SealAudit, for a sealed node, which has no keyring. It encrypts with HPKE
-// (RFC 9180) to the given public key, which must be that generation of keyring.AuditHPKE. The
-// result is hybrid.Overhead+21 bytes longer than body.
+// SealAuditTo is like SealAudit, but is for a node in the sealed state, which has no keyring. It
+// encrypts with HPKE (RFC 9180) to the given public key, which must belong to the given generation
+// of keyring.AuditHPKE. The result is hybrid.Overhead+21 bytes longer than body.
 //
 // It returns hybrid.ErrPublicKey if public is not a valid key of hybrid.PublicSize bytes.
 func SealAuditTo(public []byte, cluster [16]byte, generation uint32, bind, body []byte) ([]byte, error) {
 	sealed, err := hybrid.Seal(public, auditAAD(cluster, auditHPKE, generation, bind), salted(body))
 	if err != nil {
-		return nil, fmt.Errorf("encrypt the private part of an audit record: %w", err)
+		return nil, fmt.Errorf("encrypt the encrypted part of an audit record: %w", err)
 	}
 	return auditBody(auditHPKE, generation, sealed), nil
 }
@@ -84,8 +85,9 @@ func auditBody(scheme byte, generation uint32, sealed []byte) []byte {
 	return append(b, sealed...)
 }
 
-// OpenAudit decrypts a result of SealAudit or SealAuditTo. It returns ErrAuditBody, ErrAuth if
-// sealed was modified or bind differs, or a key lookup error of keyring.Keyring.
+// OpenAudit decrypts a result of SealAudit or SealAuditTo. It returns ErrAuditBody if the input is
+// malformed, and ErrAuth if the input was modified or the bind argument does not match. It can also
+// return a key lookup error of keyring.Keyring.
 func OpenAudit(kr *keyring.Keyring, bind, sealed []byte) ([]byte, error) {
 	if len(sealed) < auditHead {
 		return nil, ErrAuditBody
@@ -94,24 +96,19 @@ func OpenAudit(kr *keyring.Keyring, bind, sealed []byte) ([]byte, error) {
 	a := auditAAD(kr.Cluster(), scheme, generation, bind)
 	var plain []byte
 	switch scheme {
-	case auditKeyring:
-		var err error
-		if plain, err = kr.Open(keyring.Audit, generation, rest, a); err != nil {
-			return nil, fmt.Errorf("decrypt the private part of an audit record: %w", err)
-		}
 	case auditSalted:
 		var err error
 		if plain, err = kr.OpenSalted(keyring.Audit, generation, rest, a); err != nil {
-			return nil, fmt.Errorf("decrypt the private part of an audit record: %w", err)
+			return nil, fmt.Errorf("decrypt the encrypted part of an audit record: %w", err)
 		}
 	case auditHPKE:
 		key, err := kr.HPKE(keyring.AuditHPKE, generation)
 		if err != nil {
-			return nil, fmt.Errorf("decrypt the private part of an audit record: %w", err)
+			return nil, fmt.Errorf("decrypt the encrypted part of an audit record: %w", err)
 		}
 		b, err := key.Open(rest, a)
 		if err != nil {
-			return nil, fmt.Errorf("decrypt the private part of an audit record: %w", ErrAuth)
+			return nil, fmt.Errorf("decrypt the encrypted part of an audit record: %w", ErrAuth)
 		}
 		plain = b.Reveal()
 	default:

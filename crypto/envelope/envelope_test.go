@@ -247,11 +247,11 @@ func TestAudit(t *testing.T) {
 }
 
 type vector struct {
-	Root             []byte
-	Keys             []keyring.WrappedKey
-	Sealed, Moved    envelope.Sealed
-	Audit, AuditHPKE []byte
-	AuditSalted      []byte
+	Root          []byte
+	Keys          []keyring.WrappedKey
+	Sealed, Moved envelope.Sealed
+	AuditHPKE     []byte
+	AuditSalted   []byte
 }
 
 func TestGolden(t *testing.T) {
@@ -264,9 +264,6 @@ func TestGolden(t *testing.T) {
 		}
 		if err == nil {
 			v.Moved, err = envelope.Rewrap(kr, bind, v.Sealed, 2)
-		}
-		if err == nil {
-			v.Audit, err = envelope.SealAuditScheme1(kr, 1, []byte("record"), []byte("body"))
 		}
 		if err == nil {
 			v.AuditSalted, err = envelope.SealAudit(kr, 1, []byte("record"), []byte("body"))
@@ -294,7 +291,7 @@ func TestGolden(t *testing.T) {
 		}
 	}
 	for name, s := range map[string][]byte{
-		"audit": v.AuditSalted, "audit of scheme 1": v.Audit, "audit of a sealed node": v.AuditHPKE,
+		"audit": v.AuditSalted, "audit of a sealed node": v.AuditHPKE,
 	} {
 		if got, err := envelope.OpenAudit(kr, []byte("record"), s); err != nil || string(got) != "body" {
 			t.Errorf("%s: %v", name, err)

@@ -9,9 +9,10 @@ import (
 
 const jsonMark = "#json:"
 
-// JSONMark returns the name of the marker entry for a field. If a value contains this empty entry,
-// the field holds JSON instead of text: 5432 instead of "5432". The name cannot collide with a
-// valid field name. Markers are encrypted with the value, like its field names.
+// JSONMark returns the name of the marker for a field. A marker is an extra, empty entry in a
+// secret's map of fields. Its presence means that the field holds JSON instead of text: 5432
+// instead of "5432". A marker's name cannot collide with a valid field name. Markers are encrypted
+// together with the fields.
 func JSONMark(field string) string { return jsonMark + field }
 
 // TakeJSONMarks removes the JSONMark entries from a value, and returns the sorted names of the
@@ -20,7 +21,8 @@ func TakeJSONMarks(value map[string]secret.Bytes) (fields []string) {
 	for entry := range value {
 		if field, ok := strings.CutPrefix(entry, jsonMark); ok {
 			delete(value, entry)
-			if _, exists := value[field]; exists { // a rotation may have dropped the marked field
+			// skip a leftover marker whose field was removed when the secret was rotated
+			if _, exists := value[field]; exists {
 				fields = append(fields, field)
 			}
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/aad"
 )
 
-// PrivatePart is the part of an audit record that only auditors read. This is its encoding, which
-// SealAudit then salts and encrypts:
+// PrivatePart is the plaintext of an audit record's encrypted part, which only auditors can read.
+// SealAudit salts and encrypts it in this encoding:
 //
 //	format(1) uvarint(len) address uvarint(len) reason request(16)
 //	uvarint(count) { uvarint(len) key uvarint(len) value } × count, keys ascending
@@ -24,14 +24,15 @@ type PrivatePart struct {
 
 const privateFormat = 1
 
-var errPrivatePart = errors.New("malformed private part of an audit record")
+var errPrivatePart = errors.New("malformed encrypted part of an audit record")
 
 func appendText[T string | []byte](b []byte, s T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// AppendPrivatePart appends the encoding of a PrivatePart to b. addr may be the zero Addr. claims
-// must be a result of EncodeClaims, which a caller can reuse for all requests of one principal.
+// AppendPrivatePart appends the encoding of a PrivatePart to b. The address may be the zero Addr.
+// The claims must already be encoded with EncodeClaims, so that the caller can encode them once for
+// all requests of a principal.
 func AppendPrivatePart(b []byte, addr netip.Addr, reason string, request [16]byte, claims []byte) []byte {
 	b = append(b, privateFormat)
 	var text [64]byte
@@ -105,8 +106,8 @@ func DecodePrivatePart(b []byte) (PrivatePart, error) {
 	return p, nil
 }
 
-// AuditBind encodes the public part of an audit record for SealAudit and OpenAudit, so that a
-// private part can't be moved to a record with another principal, action or resource.
+// AuditBind encodes the public part of an audit record as AAD for SealAudit and OpenAudit. This
+// prevents moving the encrypted part to a record with another principal, action or resource.
 func AuditBind(principal, action, resource string) []byte {
 	b := aad.AppendString(make([]byte, 0, 12+len(principal)+len(action)+len(resource)), principal)
 	b = aad.AppendString(b, action)

@@ -12,7 +12,7 @@ func TestPrivatePart(t *testing.T) {
 			Addr: netip.MustParseAddr("192.0.2.1"), Reason: "on call", Request: [16]byte{1},
 			Claims: map[string]string{"a": "1", "b": ""},
 		},
-		// an aggregate record for many clients has no address
+		// An audit record that aggregates many clients has no single client address.
 		{Claims: map[string]string{"sources": "192.0.2.1/32 192.0.2.2/32"}},
 	} {
 		b := AppendPrivatePart(nil, want.Addr, want.Reason, want.Request, EncodeClaims(want.Claims))

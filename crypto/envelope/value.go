@@ -1,8 +1,9 @@
-// Package envelope encrypts secrets and the private parts of audit records.
+// Package envelope encrypts secrets, and the confidential fields of audit records (their encrypted
+// part).
 //
-// Each version of a secret has a data key of its own. The vault's key encrypts ("wraps") the data
-// key. Rotating a vault's key rewraps only the data keys, and leaves the encrypted values
-// unchanged.
+// Each version of a secret is encrypted with its own data key. Secrets are grouped into vaults, and
+// each vault has a key that encrypts ("wraps") the data keys. Rotating a vault's key rewraps only
+// the data keys, and leaves the encrypted values unchanged.
 //
 //	vault key (generation g) ─ wraps ─> data key, AAD: cluster, vault, path, version, format, g
 //	data key ─ encrypts ─> value,                 AAD: cluster, vault, path, version, format
@@ -38,7 +39,8 @@ var (
 		"the encrypted value has an unknown format: a newer release has probably written it; upgrade this node")
 	// ErrEncoding means that a decrypted value is not a map of fields.
 	ErrEncoding = errors.New("the decrypted value is malformed")
-	// ErrAuth means that a ciphertext was modified, or belongs to another Bind or key.
+	// ErrAuth means that a ciphertext was modified, or was encrypted with a different key or Bind
+	// value.
 	ErrAuth = keyring.ErrAuth
 )
 
@@ -68,12 +70,12 @@ func (b Bind) dataKey(buf []byte, format uint8, generation uint32) []byte {
 	return aad.AppendUint32(b.append(buf, "hizo/datakey/v1", format), generation)
 }
 
-// Sealed is an encrypted value in its replicated form.
+// Sealed is an encrypted secret value, as it is stored and replicated.
 type Sealed struct {
 	Format     uint8
 	Generation uint32 // generation of the vault key that wraps the data key
 	WrappedKey []byte // encrypted data key: 32 bytes plus aesgcm.Overhead
-	Ciphertext []byte // encrypted fields; aesgcm.Overhead longer than their encoding
+	Ciphertext []byte // encrypted fields: the length of their encoding plus aesgcm.Overhead
 }
 
 // SealValue encrypts value, a map from field names to contents, with AES-256-GCM under a new data
@@ -105,8 +107,9 @@ func SealValue(kr *keyring.Keyring, bind Bind, generation uint32, value map[stri
 
 // OpenValue decrypts a result of SealValue. The caller wipes the fields with WipeValue.
 //
-// It returns ErrFormat, ErrAuth if s was modified or bind differs, ErrEncoding, or a key lookup
-// error of keyring.Keyring.
+// It returns ErrFormat for an unknown format, ErrAuth if s was modified or the bind argument does
+// not match, and ErrEncoding for a malformed plaintext. It can also return a key lookup error of
+// keyring.Keyring.
 func OpenValue(kr *keyring.Keyring, bind Bind, s Sealed) (map[string]secret.Bytes, error) {
 	key, err := openDataKey(kr, bind, s)
 	if err != nil {
@@ -128,8 +131,9 @@ func OpenValue(kr *keyring.Keyring, bind Bind, s Sealed) (map[string]secret.Byte
 // Rewrap returns s with its data key wrapped under another generation of the vault's key. It
 // neither changes nor verifies s.Ciphertext.
 //
-// It returns ErrFormat, ErrAuth if the wrapped key was modified or bind differs, or a key lookup
-// error of keyring.Keyring for either generation.
+// It returns ErrFormat for an unknown format, and ErrAuth if the wrapped key was modified or the
+// bind argument does not match. It can also return a key lookup error of keyring.Keyring for the
+// old or the new generation.
 func Rewrap(kr *keyring.Keyring, bind Bind, s Sealed, generation uint32) (Sealed, error) {
 	key, err := openDataKey(kr, bind, s)
 	if err != nil {
@@ -185,7 +189,8 @@ func encodeValue(value map[string]secret.Bytes) []byte {
 	return b
 }
 
-// decodeValue accepts only the canonical encoding of encodeValue. The fields share b's memory.
+// decodeValue decodes a result of encodeValue, and rejects any non-canonical encoding. The returned
+// fields share b's memory.
 func decodeValue(b []byte) (map[string]secret.Bytes, error) {
 	count, b, ok := uvarint(b)
 	if !ok || count > uint64(len(b))/2 { // a field takes at least two bytes

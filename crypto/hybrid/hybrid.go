@@ -23,14 +23,15 @@ const (
 	PublicSize = 1184 + 32
 	// EncSize is the length of an encapsulated key, in bytes: ML-KEM-768 and X25519.
 	EncSize = 1088 + 32
-	// Overhead is the length of a sealed message minus that of its plaintext, in bytes.
+	// Overhead is the number of bytes that encryption adds to a plaintext.
 	Overhead = 1 + EncSize + 16
 
 	format = 1
 )
 
 var (
-	// ErrOpen means that a message was modified, or was encrypted with another key or info.
+	// ErrOpen means that a message was modified, or was encrypted with a different key or `info`
+	// argument.
 	ErrOpen = errors.New(
 		"the encrypted message does not open: it was made for another key or purpose, or changed on its way")
 	// ErrPublicKey means that bytes are not an encoded MLKEM768-X25519 public key.
@@ -70,7 +71,8 @@ func DeriveKey(seed secret.Bytes) (*Key, error) {
 func (k *Key) Public() []byte { return k.public }
 
 // Open decrypts a result of Seal (RFC 9180, section 6.1). The caller wipes the plaintext. It
-// returns ErrOpen if sealed is truncated or modified, or if the key or info differs.
+// returns ErrOpen if the message is truncated or modified, or was encrypted with a different key or
+// `info` argument.
 func (k *Key) Open(sealed, info []byte) (secret.Bytes, error) {
 	if len(sealed) < Overhead || sealed[0] != format {
 		return secret.Bytes{}, ErrOpen
@@ -92,10 +94,10 @@ func CheckPublic(public []byte) error {
 }
 
 // Seal encrypts plaintext to the given public key with single-shot HPKE in base mode (RFC 9180,
-// section 6.1). info is a tuple (see package aad) that names the message's purpose; Open needs the
-// same info. The result is Overhead bytes longer than plaintext.
+// section 6.1). The `info` argument is a tuple (see package aad) that names the message's purpose.
+// Open must be given the same tuple. The result is Overhead bytes longer than plaintext.
 //
-// It returns ErrPublicKey if public fails CheckPublic, and another error if the encapsulation
+// It returns ErrPublicKey if CheckPublic rejects the key, and another error if the encapsulation
 // fails.
 func Seal(public, info, plaintext []byte) ([]byte, error) {
 	pk, err := hpke.MLKEM768X25519().NewPublicKey(public)

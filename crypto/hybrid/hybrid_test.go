@@ -52,19 +52,19 @@ func TestSealOpen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refuse := func(what string, k *hybrid.Key, sealed, info []byte) {
+	reject := func(what string, k *hybrid.Key, sealed, info []byte) {
 		t.Helper()
 		if _, err := k.Open(sealed, info); !errors.Is(err, hybrid.ErrOpen) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	refuse("another key", other, sealed, []byte("info"))
-	refuse("another info", k, sealed, []byte("other"))
+	reject("another key", other, sealed, []byte("info"))
+	reject("another info", k, sealed, []byte("other"))
 	for _, i := range []int{0, 1, 500, 1088, 1089, 1120, 1121, len(sealed) - 1} {
 		b := slices.Clone(sealed)
 		b[i] ^= 1
-		refuse("a changed bit", k, b, []byte("info"))
-		refuse("cut short", k, sealed[:i], []byte("info"))
+		reject("a changed bit", k, b, []byte("info"))
+		reject("cut short", k, sealed[:i], []byte("info"))
 	}
 }
 

@@ -1,6 +1,6 @@
-// Package identity defines the signature algorithms of the nodes' identity keys. A node signs
-// checkpoints, clock readings and reports with this key, and uses it to authenticate to other
-// nodes.
+// Package identity defines the signature algorithms for identity keys. Each node has an identity
+// key, with which it authenticates to other nodes and signs audit checkpoints, clock readings and
+// reports.
 //
 // A signature does not name its algorithm. The algorithm follows from the signer's public key,
 // which is stored as a PKIX SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7). Each key type has
@@ -21,16 +21,16 @@ import (
 // Algorithm describes how one kind of identity key signs.
 type Algorithm struct {
 	Level uint32      // lowest cluster feature level at which members may use this algorithm
-	Hash  crypto.Hash // digest to sign; 0 if the key signs the whole message
+	Hash  crypto.Hash // hash applied to the message before signing; 0 if the key signs the message directly
 	TLS   tls.SignatureScheme
 	X509  x509.SignatureAlgorithm
 
 	fits func(crypto.PublicKey) bool
 }
 
-// algorithms is the table of all algorithms. A new entry needs a new feature level, because older
-// builds can't check such signatures. Never change or remove an entry: stored checkpoints and logs
-// depend on it.
+// algorithms returns all supported algorithms. A new entry needs a new cluster feature level, so
+// that it is not used while older builds, which can't verify its signatures, are still in the
+// cluster. Never change or remove an entry: stored checkpoints and logs depend on it.
 func algorithms() []Algorithm {
 	return []Algorithm{
 		{
@@ -77,8 +77,9 @@ func Parse(pkix []byte) (crypto.PublicKey, Algorithm, error) {
 	return public, a, err
 }
 
-// Sign signs a whole message, not its digest. An ECDSA signature is in ASN.1 DER (RFC 3279,
-// section 2.2.3). It returns ErrAlgorithm or the signer's error.
+// Sign signs a message. Pass the message itself, not its digest. An ECDSA signature is in ASN.1 DER
+// (RFC 3279, section 2.2.3). Sign returns ErrAlgorithm for an unsupported key, or the signer's
+// error.
 func Sign(signer crypto.Signer, message []byte) ([]byte, error) {
 	a, err := Of(signer.Public())
 	if err != nil {

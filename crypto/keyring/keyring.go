@@ -6,9 +6,9 @@
 //	                                            └ 32 random bytes; HKDF derives one key for each use:
 //	                                                 Seal and Open, MAC, Fingerprint, HPKE, Derive
 //
-// The AAD of a wrapped key is the cluster, the purpose and both generations. A Keyring decrypts a
-// wrapped key on first use and keeps it in memory. Close wipes the keys. The copies inside
-// crypto/aes can't be wiped.
+// The AAD of a wrapped key consists of the cluster ID, the purpose, the key's generation and the
+// root key's generation. A Keyring decrypts a wrapped key on first use and keeps it in memory.
+// Close wipes the keys. The copies inside crypto/aes can't be wiped.
 //
 // All methods may be called concurrently.
 package keyring
@@ -29,16 +29,17 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Key purposes. Each vault has its own purpose: see Vault.
+// These constants name the purposes of the cluster's keys. In addition, each vault has its own key,
+// whose purpose the Vault function returns.
 const (
-	Audit       = "audit"       // private parts of audit records
-	AuditHPKE   = "audit-hpke"  // key pair to which a sealed node encrypts the private parts of its audit records
-	MAC         = "mac"         // authenticates stored objects that grant something
-	Password    = "password"    // encrypts password hashes
-	Fingerprint = "fingerprint" // fingerprints of requests
-	CA          = "ca"          // encrypts the private key of the cluster's CA
-	Gossip      = "gossip"      // memberlist's key
-	Pipeline    = "pipeline"    // the key pairs of pipelines derive from it
+	Audit       = "audit"       // key for the encrypted parts of audit records
+	AuditHPKE   = "audit-hpke"  // key pair for the encrypted parts of audit records that a sealed node writes
+	MAC         = "mac"         // key that authenticates stored objects such as users and tokens
+	Password    = "password"    // key that encrypts password hashes
+	Fingerprint = "fingerprint" // key for keyed digests (fingerprints) of requests
+	CA          = "ca"          // key that encrypts the private key of the cluster's CA
+	Gossip      = "gossip"      // key that encrypts gossip traffic (memberlist)
+	Pipeline    = "pipeline"    // base key from which the key pairs of pipelines are derived
 )
 
 const vaultPrefix = "vault/"
@@ -52,11 +53,11 @@ var (
 	// ErrNoKey means that the key does not exist: it was never generated, or it was retired or
 	// destroyed.
 	ErrNoKey = errors.New("no such key in the keyring")
-	// ErrClosed means that the node was sealed.
+	// ErrClosed means that the keyring was closed, because the node was sealed.
 	ErrClosed = errors.New("the keyring is closed: the node is sealed")
-	// ErrOtherRoot means that the key is wrapped under another generation of the root key than the
-	// keyring's. During a root key rotation, a node briefly has the old keyring. ErrOtherRoot also
-	// matches ErrAuth.
+	// ErrOtherRoot means that a key is wrapped under a different generation of the root key than
+	// this keyring uses. That happens briefly during a root key rotation, while a node still has
+	// the old keyring. ErrOtherRoot wraps ErrAuth.
 	ErrOtherRoot = fmt.Errorf("the keyring belongs to another generation of the root key: %w", ErrAuth)
 	// ErrMAC means that an object was modified, or was not created by this cluster.
 	ErrMAC = errors.New("the object's MAC is wrong: it was changed outside the cluster")
@@ -77,20 +78,20 @@ func CheckPurpose(purpose string) error {
 	return ErrPurpose
 }
 
-// WrappedKey is a key in its replicated form.
+// WrappedKey is a key encrypted under the root key, as it is stored and replicated.
 type WrappedKey struct {
 	Purpose        string
 	Generation     uint32
 	RootGeneration uint32
-	Ciphertext     []byte // the 32-byte key, plus aesgcm.Overhead
+	Ciphertext     []byte // the encrypted key: 32 bytes plus aesgcm.Overhead
 }
 
 // Loader looks up a wrapped key in the replicated state. It returns ErrNoKey if there is none. It
 // must be safe for concurrent use.
 type Loader func(purpose string, generation uint32) (WrappedKey, error)
 
-// Static returns a Loader of the given keys. It is for keys that are not in the state yet, for
-// example while a cluster is initialized.
+// Static returns a Loader that serves only the given keys. Use it for keys that are not in the
+// replicated state yet, for example during cluster initialization.
 func Static(keys ...WrappedKey) Loader {
 	return func(purpose string, generation uint32) (WrappedKey, error) {
 		for _, k := range keys {
@@ -135,7 +136,8 @@ type key struct {
 }
 
 // Open returns the keyring for a root key. The caller may wipe root afterward. It returns ErrRoot
-// if root is not Valid. It loads no key, so a wrong root key causes ErrAuth only on first use.
+// if root is not Valid. Open does not decrypt any key, so a wrong root key is detected only later,
+// as ErrAuth when a key is first used.
 func Open(root Root, rootGeneration uint32, cluster [16]byte, load Loader) (*Keyring, error) {
 	wrap, err := wrapper(root)
 	if err != nil {
@@ -196,8 +198,9 @@ func wrapAAD(cluster [16]byte, purpose string, generation, rootGen uint32) []byt
 	return aad.AppendUint32(b, rootGen)
 }
 
-// Generate creates a random 32-byte key and returns it wrapped. The keyring can use the key once
-// the Loader finds it, that is, after it has been committed. It returns ErrPurpose or ErrClosed.
+// Generate creates a random 32-byte key and returns it wrapped. The keyring can use the key only
+// after the caller has stored it where the Loader finds it. The possible errors are ErrPurpose and
+// ErrClosed.
 func (kr *Keyring) Generate(purpose string, generation uint32) (WrappedKey, error) {
 	if err := CheckPurpose(purpose); err != nil {
 		return WrappedKey{}, err
@@ -237,11 +240,11 @@ func (kr *Keyring) unwrap(w WrappedKey) (secret.Bytes, error) {
 	return secret.New(raw), nil
 }
 
-// RewrapAll returns keys, in the same order, wrapped under a new root key. The keys themselves do
-// not change, so existing ciphertexts stay readable.
+// RewrapAll wraps the given keys under a new root key, and returns them in the same order. The keys
+// themselves do not change, so existing ciphertexts stay readable.
 //
-// It returns ErrRoot if root is not Valid, ErrClosed, and ErrOtherRoot or ErrAuth if any key can't
-// be unwrapped.
+// It returns ErrRoot if root is not Valid, ErrClosed after Close, and ErrOtherRoot or ErrAuth if
+// any key can't be unwrapped.
 func (kr *Keyring) RewrapAll(keys []WrappedKey, root Root, rootGeneration uint32) ([]WrappedKey, error) {
 	wrap, err := wrapper(root)
 	if err != nil {
@@ -305,7 +308,7 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 		k.raw.Wipe()
 		return nil, ErrClosed
 	}
-	if first, ok := kr.keys[id]; ok { // a concurrent caller won the race
+	if first, ok := kr.keys[id]; ok { // another goroutine cached this key in the meantime
 		k.raw.Wipe()
 		return first, nil
 	}
@@ -335,7 +338,8 @@ func newKey(raw secret.Bytes) (*key, error) {
 		}
 		use.pool.New = func() any { return hmac.New(sha256.New, sub.Reveal()) }
 	}
-	// Derive the seed now and not at its first use, because raw may have been wiped by then.
+	// Derive the seed of the HPKE key pair now, although the pair is created lazily. By the time
+	// the pair is first used, the raw key may have been wiped.
 	seed, err := derive(raw, nil, "hizo/key/hpke/v1", 32)
 	if err != nil {
 		return nil, err
@@ -348,8 +352,8 @@ func newKey(raw secret.Bytes) (*key, error) {
 }
 
 // Seal encrypts plaintext with AES-256-GCM and binds it to aad (see package aad). The result is
-// aesgcm.Overhead bytes longer. The caller must limit one key to 2^31 calls; SealSalted has no such
-// limit. It returns the key lookup errors of Keyring.
+// aesgcm.Overhead bytes longer than plaintext. The caller must not use one key for more than 2^31
+// calls. SealSalted has no such limit. For errors, see Keyring.
 func (kr *Keyring) Seal(purpose string, generation uint32, plaintext, aad []byte) ([]byte, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -359,7 +363,8 @@ func (kr *Keyring) Seal(purpose string, generation uint32, plaintext, aad []byte
 }
 
 // Open decrypts a result of Seal into a new slice. It returns ErrAuth if the ciphertext was
-// modified or if purpose, generation or aad differs, and the key lookup errors of Keyring.
+// modified, or was encrypted with a different purpose, generation or aad. For other errors, see
+// Keyring.
 func (kr *Keyring) Open(purpose string, generation uint32, ciphertext, aad []byte) ([]byte, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -368,8 +373,8 @@ func (kr *Keyring) Open(purpose string, generation uint32, ciphertext, aad []byt
 	return k.aead.Open(ciphertext, aad)
 }
 
-// HPKE returns the HPKE key pair derived from a key (RFC 9180, section 7.1.3). It returns the key
-// lookup errors of Keyring.
+// HPKE returns the HPKE key pair derived from a key (RFC 9180, section 7.1.3). For errors, see
+// Keyring.
 func (kr *Keyring) HPKE(purpose string, generation uint32) (*hybrid.Key, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -378,9 +383,9 @@ func (kr *Keyring) HPKE(purpose string, generation uint32) (*hybrid.Key, error) 
 	return k.hpke()
 }
 
-// Derive derives n bytes from a key with HKDF-SHA256 (RFC 5869). label names their use, for example
-// "memberlist". The caller wipes the result. It returns the key lookup errors of Keyring, and an
-// error if n exceeds 8160.
+// Derive derives n bytes from a key with HKDF-SHA256 (RFC 5869). The label names what the bytes are
+// used for, for example "memberlist". The caller wipes the result. It is an error if n exceeds
+// 8160. For other errors, see Keyring.
 func (kr *Keyring) Derive(purpose string, generation uint32, label string, n int) (secret.Bytes, error) {
 	for {
 		k, err := kr.get(purpose, generation)
@@ -408,8 +413,9 @@ func (kr *Keyring) deriveFrom(k *key, id keyID, label string, n int) (sub secret
 // MACSize is the length of a MAC, in bytes.
 const MACSize = sha256.Size
 
-// MAC authenticates a stored object that grants access. It returns the MACSize bytes of HMAC-SHA256
-// (RFC 2104) over the aad tuple (domain, cluster, body), or a key lookup error of Keyring.
+// MAC computes the authentication tag of a stored object that grants access, such as a user or a
+// token. The tag has MACSize bytes, and is the HMAC-SHA256 (RFC 2104) of the tuple (domain,
+// cluster, body), encoded as in package aad. For errors, see Keyring.
 func (kr *Keyring) MAC(generation uint32, domain string, body []byte) ([]byte, error) {
 	k, err := kr.get(MAC, generation)
 	if err != nil {
@@ -418,8 +424,8 @@ func (kr *Keyring) MAC(generation uint32, domain string, body []byte) ([]byte, e
 	return kr.hmac(&k.macs, domain, body, make([]byte, 0, MACSize)), nil
 }
 
-// VerifyMAC checks a result of MAC in constant time. It returns ErrMAC if mac does not match, and
-// the key lookup errors of Keyring.
+// VerifyMAC checks a result of MAC in constant time. It returns ErrMAC if mac does not match. For
+// other errors, see Keyring.
 func (kr *Keyring) VerifyMAC(generation uint32, domain string, body, mac []byte) error {
 	k, err := kr.get(MAC, generation)
 	if err != nil {
@@ -436,8 +442,8 @@ func (kr *Keyring) VerifyMAC(generation uint32, domain string, body, mac []byte)
 const FingerprintSize = 16
 
 // Fingerprint returns a keyed digest of body: HMAC-SHA256 (RFC 2104), truncated to FingerprintSize
-// bytes. Within one generation and domain, equal bodies have equal fingerprints. Without the key, a
-// body can't be found by brute force. It returns the key lookup errors of Keyring.
+// bytes. Within one generation and domain, equal bodies have equal fingerprints. An attacker
+// without the key can't recover a body from its fingerprint by guessing. For errors, see Keyring.
 func (kr *Keyring) Fingerprint(generation uint32, domain string, body []byte) ([]byte, error) {
 	k, err := kr.get(Fingerprint, generation)
 	if err != nil {
@@ -446,7 +452,8 @@ func (kr *Keyring) Fingerprint(generation uint32, domain string, body []byte) ([
 	return kr.hmac(&k.fps, domain, body, make([]byte, 0, sha256.Size))[:FingerprintSize], nil
 }
 
-// hmac hashes the aad tuple (domain, cluster, body) without building it.
+// hmac computes the HMAC of the tuple (domain, cluster, body), encoded as in package aad. It writes
+// the parts one by one, to avoid copying body.
 func (kr *Keyring) hmac(pool *sync.Pool, domain string, body, dst []byte) []byte {
 	h := pool.Get().(hash.Hash)
 	defer pool.Put(h)

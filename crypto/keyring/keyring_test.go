@@ -438,13 +438,13 @@ func TestRoot(t *testing.T) {
 
 func TestRootWrappings(t *testing.T) {
 	root := keyring.NewRoot()
-	nodes, operators := secret.Random(32), secret.Random(32)
+	nodes, keyHolders := secret.Random(32), secret.Random(32)
 	ctx := keyring.Context{Cluster: cluster, Generation: 3, Deal: [8]byte{4}}
 	call, err := hybrid.NewKey()
 	if err != nil {
 		t.Fatal(err)
 	}
-	operatorKey, err := keyring.OperatorKey(operators)
+	keyHolderKey, err := keyring.KeyHolderKey(keyHolders)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -452,7 +452,7 @@ func TestRootWrappings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	forOperators, err := keyring.SealForOperators(operatorKey.Public(), root, ctx)
+	forKeyHolders, err := keyring.SealForKeyHolders(keyHolderKey.Public(), root, ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -469,14 +469,14 @@ func TestRootWrappings(t *testing.T) {
 		"nodes": {
 			forNodes,
 			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForNodes(nodes, w, c) },
-			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForNodes(operators, w, c) },
+			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForNodes(keyHolders, w, c) },
 		},
-		"operators": {
-			forOperators,
+		"key holders": {
+			forKeyHolders,
 			func(w []byte, c keyring.Context) (keyring.Root, error) {
-				return keyring.OpenForOperators(operators, w, c)
+				return keyring.OpenForKeyHolders(keyHolders, w, c)
 			},
-			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForOperators(nodes, w, c) },
+			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForKeyHolders(nodes, w, c) },
 		},
 		"transfer": {
 			transfer,
@@ -490,32 +490,32 @@ func TestRootWrappings(t *testing.T) {
 			if err != nil || !equal(got, root) || got.ID() != root.ID() {
 				t.Fatalf("%v", err)
 			}
-			refuse := func(what string, open opener, w []byte, c keyring.Context) {
+			reject := func(what string, open opener, w []byte, c keyring.Context) {
 				t.Helper()
 				if _, err := open(w, c); !errors.Is(err, keyring.ErrAuth) && !errors.Is(err, hybrid.ErrOpen) {
 					t.Errorf("%s: %v", what, err)
 				}
 			}
-			refuse("the wrong secret", o.wrong, o.wrapped, ctx)
-			refuse("another cluster", o.open, o.wrapped, keyring.Context{Generation: 3, Deal: ctx.Deal})
-			refuse("another generation", o.open, o.wrapped, keyring.Context{
+			reject("the wrong secret", o.wrong, o.wrapped, ctx)
+			reject("another cluster", o.open, o.wrapped, keyring.Context{Generation: 3, Deal: ctx.Deal})
+			reject("another generation", o.open, o.wrapped, keyring.Context{
 				Cluster: cluster, Generation: 4, Deal: ctx.Deal,
 			})
-			refuse("another deal", o.open, o.wrapped, keyring.Context{Cluster: cluster, Generation: 3})
+			reject("another deal", o.open, o.wrapped, keyring.Context{Cluster: cluster, Generation: 3})
 			changed := slices.Clone(o.wrapped)
 			changed[len(changed)-1] ^= 1
-			refuse("a changed bit", o.open, changed, ctx)
-			refuse("cut short", o.open, o.wrapped[:len(o.wrapped)-1], ctx)
-			refuse("empty", o.open, nil, ctx)
+			reject("a changed bit", o.open, changed, ctx)
+			reject("cut short", o.open, o.wrapped[:len(o.wrapped)-1], ctx)
+			reject("empty", o.open, nil, ctx)
 		})
 	}
-	if _, err := keyring.OpenForNodes(nodes, forOperators, ctx); err == nil {
+	if _, err := keyring.OpenForNodes(nodes, forKeyHolders, ctx); err == nil {
 		t.Error("one wrapping passes for another")
 	}
 	for name, f := range map[string]func() ([]byte, error){
 		"nodes": func() ([]byte, error) { return keyring.WrapForNodes(nodes, keyring.Root{}, ctx) },
-		"operators": func() ([]byte, error) {
-			return keyring.SealForOperators(operatorKey.Public(), keyring.Root{}, ctx)
+		"key holders": func() ([]byte, error) {
+			return keyring.SealForKeyHolders(keyHolderKey.Public(), keyring.Root{}, ctx)
 		},
 		"transfer": func() ([]byte, error) { return keyring.SealRootTo(call.Public(), keyring.Root{}, ctx, "n") },
 	} {
@@ -531,7 +531,7 @@ func TestRootWrappings(t *testing.T) {
 type vector struct {
 	Root                           []byte
 	NodeSecret, ForNodes           []byte
-	OperatorSecret, ForOperators   []byte
+	KeyHolderSecret, ForKeyHolders []byte
 	RootID                         []byte
 	Keys                           []keyring.WrappedKey
 	Sealed                         []byte // plaintext "plain" with AAD "here", under the vault's key
@@ -548,9 +548,9 @@ func TestGolden(t *testing.T) {
 		return b
 	}
 	v := golden.Load(t, "keyring.json", func() vector {
-		root, nodes, operators := keyring.NewRoot(), secret.Random(32), secret.Random(32)
+		root, nodes, keyHolders := keyring.NewRoot(), secret.Random(32), secret.Random(32)
 		kr, s := filled(t, root)
-		opKey, err := keyring.OperatorKey(operators)
+		opKey, err := keyring.KeyHolderKey(keyHolders)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -566,10 +566,12 @@ func TestGolden(t *testing.T) {
 		return vector{
 			Root: root.Bytes().Reveal(), RootID: rootID[:], Keys: s.keys,
 			NodeSecret: nodes.Reveal(), ForNodes: must(keyring.WrapForNodes(nodes, root, ctx)),
-			OperatorSecret: operators.Reveal(), ForOperators: must(keyring.SealForOperators(opKey.Public(), root, ctx)),
-			Sealed:      must(kr.Seal(keyring.Vault("models"), 1, []byte("plain"), []byte("here"))),
-			MAC:         must(kr.MAC(1, "token", []byte("body"))),
-			Fingerprint: must(kr.Fingerprint(1, "request", []byte("body"))), Sub: sub.Reveal(), HPKEPub: hpke.Public(),
+			KeyHolderSecret: keyHolders.Reveal(),
+			ForKeyHolders:   must(keyring.SealForKeyHolders(opKey.Public(), root, ctx)),
+			Sealed:          must(kr.Seal(keyring.Vault("models"), 1, []byte("plain"), []byte("here"))),
+			MAC:             must(kr.MAC(1, "token", []byte("body"))),
+			Fingerprint:     must(kr.Fingerprint(1, "request", []byte("body"))), Sub: sub.Reveal(),
+			HPKEPub: hpke.Public(),
 		}
 	})
 	root, err := keyring.RootFrom(secret.New(v.Root))
@@ -582,9 +584,9 @@ func TestGolden(t *testing.T) {
 	if r, err := keyring.OpenForNodes(secret.New(v.NodeSecret), v.ForNodes, ctx); err != nil || !equal(r, root) {
 		t.Errorf("nodes: %v", err)
 	}
-	if r, err := keyring.OpenForOperators(secret.New(v.OperatorSecret), v.ForOperators, ctx); err != nil ||
+	if r, err := keyring.OpenForKeyHolders(secret.New(v.KeyHolderSecret), v.ForKeyHolders, ctx); err != nil ||
 		!equal(r, root) {
-		t.Errorf("operators: %v", err)
+		t.Errorf("key holders: %v", err)
 	}
 	kr, err := keyring.Open(root, 1, cluster, keyring.Static(v.Keys...))
 	if err != nil {

@@ -21,8 +21,9 @@ const RootSize = 32
 // ErrRoot means that a root key does not have RootSize bytes.
 var ErrRoot = errors.New("not a root key")
 
-// Root is the root key, which wraps the keyring. Unsealed nodes have it in memory. It is stored
-// only in encrypted form: once for the nodes and once for the key holders.
+// Root is the root key, which encrypts all keys in the keyring. Unsealed nodes have it in memory.
+// It is stored as two encrypted copies. The nodes' Shamir shares unlock one copy, and the key
+// holders' shares unlock the other.
 type Root struct{ key secret.Bytes }
 
 // RootID is a public fingerprint of a root key.
@@ -88,7 +89,8 @@ func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 	return h.Sum(nil), nil
 }
 
-// Context is the AAD of an encrypted root key. Decryption needs the same Context.
+// Context is the additional authenticated data (AAD) of an encrypted root key. Decryption needs the
+// same Context as encryption.
 type Context struct {
 	Cluster    [16]byte
 	Generation uint32  // generation of the root key
@@ -114,9 +116,10 @@ func derive(key secret.Bytes, salt []byte, info string, n int) (secret.Bytes, er
 	return secret.New(b), nil
 }
 
-// WrapForNodes encrypts root with AES-256-GCM under a key derived from nodeSecret, the combined
-// secret of the nodes' shares. The result has RootSize+aesgcm.Overhead bytes. It returns ErrRoot if
-// root is not Valid, and an error if nodeSecret is shorter than 32 bytes.
+// WrapForNodes encrypts root with AES-256-GCM under a key derived from nodeSecret, which is the
+// secret reconstructed from the nodes' Shamir shares. The result has RootSize+aesgcm.Overhead
+// bytes. It returns ErrRoot if root is not Valid, and an error if nodeSecret is shorter than 32
+// bytes.
 func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -153,39 +156,41 @@ func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, e
 	return RootFrom(secret.New(b))
 }
 
-// OperatorKey derives the key holders' HPKE key pair from seed, the combined secret of their
-// shares. The public key is replicated, so the cluster can encrypt a new root key to the key
-// holders without involving them. It returns an error if seed is shorter than 32 bytes.
-func OperatorKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
+// KeyHolderKey derives the key holders' HPKE key pair from seed, which is the secret reconstructed
+// from their Shamir shares. The cluster stores the public key, so it can encrypt a new root key to
+// the key holders without involving them. KeyHolderKey returns an error if seed is shorter than 32
+// bytes.
+func KeyHolderKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
 
-// SealForOperators encrypts root with HPKE (RFC 9180) to the public key of OperatorKey. The result
-// has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid, or
-// hybrid.ErrPublicKey.
-func SealForOperators(public []byte, root Root, ctx Context) ([]byte, error) {
+// SealForKeyHolders encrypts root with HPKE (RFC 9180) to the key holders' public key (see
+// KeyHolderKey). The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not
+// Valid, and hybrid.ErrPublicKey if the public key is invalid.
+func SealForKeyHolders(public []byte, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
 	}
 	return hybrid.Seal(public, ctx.aad("hizo/root/operators/v1"), root.key.Reveal())
 }
 
-// OpenForOperators decrypts a result of SealForOperators. It returns hybrid.ErrOpen if sealed was
-// modified or if seed or ctx differs, ErrRoot if the plaintext is not a root key, and the error of
-// OperatorKey.
-func OpenForOperators(seed secret.Bytes, sealed []byte, ctx Context) (Root, error) {
-	key, err := OperatorKey(seed)
+// OpenForKeyHolders decrypts a result of SealForKeyHolders. It returns hybrid.ErrOpen if the
+// ciphertext was modified, or if seed or ctx does not match. It returns ErrRoot if the plaintext is
+// not a root key, and passes on any error from KeyHolderKey.
+func OpenForKeyHolders(seed secret.Bytes, sealed []byte, ctx Context) (Root, error) {
+	key, err := KeyHolderKey(seed)
 	if err != nil {
 		return Root{}, err
 	}
 	b, err := key.Open(sealed, ctx.aad("hizo/root/operators/v1"))
 	if err != nil {
-		return Root{}, fmt.Errorf("decrypt the root key with the operators' shares: %w", err)
+		return Root{}, fmt.Errorf("decrypt the root key with the key holders' shares: %w", err)
 	}
 	return RootFrom(b)
 }
 
-// SealRootTo encrypts root with HPKE (RFC 9180) to an ephemeral public key of the member with the
-// given node ID. The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not
-// Valid, or hybrid.ErrPublicKey.
+// SealRootTo encrypts root for another cluster member, whose ID is in the node argument. It uses
+// HPKE (RFC 9180) with that member's ephemeral public key. The result has RootSize+hybrid.Overhead
+// bytes. It returns ErrRoot if root is not Valid, and hybrid.ErrPublicKey if the public key is
+// invalid.
 func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -193,8 +198,9 @@ func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, err
 	return hybrid.Seal(public, aad.AppendString(ctx.aad("hizo/root/handover/v1"), node), root.key.Reveal())
 }
 
-// OpenRoot decrypts a result of SealRootTo. It returns hybrid.ErrOpen if sealed was modified or if
-// key, ctx or node differs, and ErrRoot if the plaintext is not a root key.
+// OpenRoot decrypts a result of SealRootTo. It returns hybrid.ErrOpen if the ciphertext was
+// modified, or if the key, ctx or node argument does not match. It returns ErrRoot if the plaintext
+// is not a root key.
 func OpenRoot(key *hybrid.Key, sealed []byte, ctx Context, node string) (Root, error) {
 	b, err := key.Open(sealed, aad.AppendString(ctx.aad("hizo/root/handover/v1"), node))
 	if err != nil {

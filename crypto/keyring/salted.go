@@ -9,10 +9,11 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// With random 96-bit nonces, one key may encrypt 2^32 messages (NIST SP 800-38D, section 8.3).
-// Every request has an audit record, so a single key would reach this limit within weeks. Each
-// keyring therefore derives its own subkey with HKDF from a random salt, which prefixes the
-// ciphertext. A keyring lives as long as its node stays unsealed.
+// With random 96-bit nonces, one key may encrypt at most 2^32 messages (NIST SP 800-38D, section
+// 8.3). Every request has an audit record, so a single audit key would reach this limit within
+// weeks. Each Keyring therefore encrypts with its own subkey, derived with HKDF from a random salt.
+// The salt is stored in front of the ciphertext. A node gets a new Keyring, and so a new subkey,
+// each time it is unsealed.
 const (
 	saltSize     = 16
 	saltMessages = 1 << 31 // maximum number of messages per salt
@@ -52,7 +53,7 @@ func (s *salted) nextCipher() (*saltedCipher, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c := s.current.Load(); c != nil && c.used.Add(1) <= saltMessages {
-		return c, nil // a concurrent caller won the race
+		return c, nil // another goroutine created a new cipher in the meantime
 	}
 	c := &saltedCipher{}
 	rand.Read(c.salt[:])
@@ -86,8 +87,8 @@ func (s *salted) opening(salt [saltSize]byte) (*aesgcm.Cipher, error) {
 }
 
 // SealSalted is like Seal, but has no limit on the number of messages: it encrypts under a subkey
-// derived from a random salt (HKDF, RFC 5869). It returns the key lookup errors of Keyring. The
-// result is 16+aesgcm.Overhead bytes longer than plaintext:
+// derived from a random salt (HKDF, RFC 5869). For errors, see Keyring. The result is
+// 16+aesgcm.Overhead bytes longer than plaintext:
 //
 //	salt(16) ciphertext
 func (kr *Keyring) SealSalted(purpose string, generation uint32, plaintext, aad []byte) ([]byte, error) {
@@ -104,9 +105,9 @@ func (kr *Keyring) SealSalted(purpose string, generation uint32, plaintext, aad 
 	return c.cipher.AppendSeal(out, plaintext, aad), nil
 }
 
-// OpenSalted decrypts a result of SealSalted into a new slice. It returns ErrAuth if sealed is
-// truncated or modified, or if purpose, generation or aad differs, and the key lookup errors of
-// Keyring.
+// OpenSalted decrypts a result of SealSalted into a new slice. It returns ErrAuth if the ciphertext
+// is truncated or modified, or was encrypted with a different purpose, generation or aad. For other
+// errors, see Keyring.
 func (kr *Keyring) OpenSalted(purpose string, generation uint32, sealed, aad []byte) ([]byte, error) {
 	if len(sealed) < saltSize+aesgcm.Overhead {
 		return nil, ErrAuth

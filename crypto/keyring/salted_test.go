@@ -62,7 +62,7 @@ func TestSaltsChange(t *testing.T) {
 	if _, err := kr.OpenSalted(Audit, 1, a, []byte("here")); !errors.Is(err, ErrAuth) {
 		t.Errorf("opened under another salt: %v", err)
 	}
-	for i := range 2 * saltsKept { // forged salts can't exhaust memory
+	for i := range 2 * saltsKept { // messages with many forged salts must not exhaust memory
 		a[1], a[2] = byte(i), byte(i>>8)
 		_, _ = kr.OpenSalted(Audit, 1, a, nil)
 	}

@@ -20,7 +20,7 @@ const CheckCallers = 16
 
 // Report is the result of a successful Check.
 type Report struct {
-	Wrapping       string // the device's wrapping algorithm: "HMAC-SHA-256" or "AES-256-GCM"
+	Wrapping       string // algorithm with which the device encrypts data: "HMAC-SHA-256" or "AES-256-GCM"
 	Signs, Unwraps Speed
 }
 
@@ -30,9 +30,10 @@ type Speed struct {
 	Concurrent float64 // rate with CheckCallers concurrent calls
 }
 
-// Check runs every operation that a node needs, and verifies the results. The argument measure is
-// the duration of each of the four throughput measurements; every caller makes at least one call.
-// Check returns the first error of the seal or of ctx, or an error that describes a wrong result.
+// Check runs every seal operation that a node needs, and verifies the results. It also takes the
+// four throughput measurements in Report. Each measurement runs for the given duration, or longer
+// if one call takes longer than that. Check returns the first error of the seal or of ctx, or an
+// error that describes a wrong result.
 //
 // Check creates and destroys keys, and may leave some behind after an error. So pass a seal that no
 // node uses, and remove its keys afterward.
@@ -100,7 +101,7 @@ func checkKey(ctx context.Context, s Seal, h Handle, measure time.Duration) (r R
 		return r, err
 	}
 
-	refused := func(what string, record, aad []byte, want error) error {
+	rejected := func(what string, record, aad []byte, want error) error {
 		switch _, err := s.Unwrap(ctx, h, record, aad); {
 		case err == nil:
 			return fmt.Errorf("unwrap: %s was accepted", what)
@@ -111,16 +112,16 @@ func checkKey(ctx context.Context, s Seal, h Handle, measure time.Duration) (r R
 	}
 	changed := slices.Clone(record)
 	changed[len(changed)-1] ^= 1
-	if err := refused("a changed record", changed, aad, ErrAuth); err != nil {
+	if err := rejected("a changed record", changed, aad, ErrAuth); err != nil {
 		return r, err
 	}
-	if err := refused("a record for another purpose", record, []byte("another"), ErrAuth); err != nil {
+	if err := rejected("a record for another purpose", record, []byte("another"), ErrAuth); err != nil {
 		return r, err
 	}
 	if err := s.DestroyKey(ctx, h); err != nil {
 		return r, err
 	}
-	return r, refused("a record of a destroyed key", record, aad, ErrNoKey)
+	return r, rejected("a record of a destroyed key", record, aad, ErrNoKey)
 }
 
 func speed(ctx context.Context, d time.Duration, op func() error) (s Speed, err error) {
@@ -133,8 +134,8 @@ func speed(ctx context.Context, d time.Duration, op func() error) (s Speed, err 
 	return s, nil
 }
 
-// measureRate returns the throughput of op per second. Each caller runs it at least once, and
-// repeats it until d has passed or a call has failed.
+// measureRate calls op from the given number of goroutines, and returns the total calls per second.
+// Each goroutine calls op at least once, and repeats until d has passed or a call has failed.
 func measureRate(ctx context.Context, callers int, d time.Duration, op func() error) (float64, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -19,8 +19,8 @@ func Fingerprint(identity crypto.Signer) (string, error) {
 	return hex.EncodeToString(sum[:]), nil
 }
 
-// CheckIdentity returns ErrIdentity if identity is nil or its Fingerprint is not want, or the error
-// of Fingerprint.
+// CheckIdentity checks that the identity key has the expected Fingerprint. It returns ErrIdentity
+// if the key is nil or has a different fingerprint, and passes on any error from Fingerprint.
 func CheckIdentity(identity crypto.Signer, want string) error {
 	if identity == nil {
 		return fmt.Errorf("%w (it has no identity key)", ErrIdentity)

@@ -10,18 +10,19 @@ import (
 	"github.com/hizo/hizo/crypto/aad"
 )
 
-// A record is the result of Wrap. Only the seal that created it can decrypt it. The first byte
-// names the algorithm.
+// A record is a ciphertext returned by Seal.Wrap. Only the seal that created a record can decrypt
+// it. The first byte names the algorithm.
 //
 //	FormatAES(1)  nonce(12) sealed(n) tag(16)    AES-256-GCM in the seal
 //	FormatHMAC(1) nonce(32) sealed(n) tag(16)    HMAC-SHA-256 in the seal, AES-256-GCM in software
 //
-// With FormatHMAC, each record has a key of its own. So the IV of GCM is always 12 zero bytes:
+// With FormatHMAC, each record is encrypted under its own derived key, so GCM can safely use a
+// fixed IV of 12 zero bytes. The key is:
 //
 //	record key = HMAC-SHA-256(key of the handle, Tuple(domain, handle, SHA-256(aad), nonce))
 //
-// Anyone who learns a record key can read that record, and forge records of the same handle and
-// aad.
+// Anyone who learns a record key can decrypt that one record, and can forge records with the same
+// handle and aad.
 const (
 	FormatAES  = 1
 	FormatHMAC = 2
@@ -37,13 +38,14 @@ const (
 	hmacDomain    = "hizo/seal/record/v2/hmac-sha256/aes-256-gcm"
 )
 
-// MAC computes HMAC-SHA-256 (RFC 2104) in the seal, under the key of one handle. message is shorter
-// than 256 bytes. It returns 32 bytes, which the caller wipes, or an error of the Seal.
+// MAC computes the HMAC-SHA-256 (RFC 2104) of a message inside the seal device, with one of the
+// seal's keys. The message must be shorter than 256 bytes. MAC returns 32 bytes, which the caller
+// wipes, or an error of the Seal.
 type MAC func(message []byte) ([]byte, error)
 
-// WrapHMAC encrypts plaintext to a FormatHMAC record, which is OverheadHMAC bytes longer. It calls
-// mac once. It returns ErrTooLarge above MaxPlaintext, the error of mac, or an *UnsupportedError if
-// mac does not return 32 bytes.
+// WrapHMAC encrypts plaintext into a FormatHMAC record, which is OverheadHMAC bytes longer than
+// plaintext. It calls mac once, and passes on its error. It returns ErrTooLarge if plaintext is
+// longer than MaxPlaintext, and an *UnsupportedError if mac does not return 32 bytes.
 func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	if len(plaintext) > MaxPlaintext {
 		return nil, ErrTooLarge
@@ -58,9 +60,9 @@ func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	return gcm.Seal(record, make([]byte, NonceSize), plaintext, nil), nil
 }
 
-// UnwrapHMAC decrypts a result of WrapHMAC. It calls mac at most once. It returns ErrAuth if record
-// is malformed or modified, or if the key, h or aad differs; the error of mac; or an
-// *UnsupportedError if mac does not return 32 bytes.
+// UnwrapHMAC decrypts a result of WrapHMAC. It calls mac at most once, and passes on its error. It
+// returns ErrAuth if the record is malformed or modified, or was created with a different key,
+// handle or aad. It returns an *UnsupportedError if mac does not return 32 bytes.
 func UnwrapHMAC(mac MAC, h Handle, record, aad []byte) ([]byte, error) {
 	if len(record) < OverheadHMAC || len(record) > MaxRecord || record[0] != FormatHMAC {
 		return nil, ErrAuth

@@ -47,19 +47,19 @@ func TestGoldenRecords(t *testing.T) {
 		if got, err := seal.UnwrapHMAC(mac, g.Handle, g.Record, g.AAD); err != nil || !bytes.Equal(got, g.Plaintext) {
 			t.Errorf("%s: %x, %v", g.Handle, got, err)
 		}
-		refuses := func(what string, mac seal.MAC, h seal.Handle, record, aad []byte) {
+		rejects := func(what string, mac seal.MAC, h seal.Handle, record, aad []byte) {
 			if _, err := seal.UnwrapHMAC(mac, h, record, aad); !errors.Is(err, seal.ErrAuth) {
 				t.Errorf("%s, %s: %v", g.Handle, what, err)
 			}
 		}
-		refuses("another key", macWith([]byte("other")), g.Handle, g.Record, g.AAD)
-		refuses("another handle", mac, "other", g.Record, g.AAD)
-		refuses("another aad", mac, g.Handle, g.Record, append(g.AAD, 0))
+		rejects("another key", macWith([]byte("other")), g.Handle, g.Record, g.AAD)
+		rejects("another handle", mac, "other", g.Record, g.AAD)
+		rejects("another aad", mac, g.Handle, g.Record, append(g.AAD, 0))
 		for i := range g.Record {
 			changed := bytes.Clone(g.Record)
 			changed[i] ^= 1
-			refuses("a changed bit", mac, g.Handle, changed, g.AAD)
-			refuses("cut short", mac, g.Handle, g.Record[:i], g.AAD)
+			rejects("a changed bit", mac, g.Handle, changed, g.AAD)
+			rejects("cut short", mac, g.Handle, g.Record[:i], g.AAD)
 		}
 	}
 }
@@ -87,7 +87,8 @@ func TestRecordErrors(t *testing.T) {
 		seal.ErrTooLarge) {
 		t.Errorf("too long: %v", err)
 	}
-	short := func([]byte) ([]byte, error) { return make([]byte, 16), nil } // 16 bytes would be a valid AES key
+	// a MAC that is too short, although 16 bytes would be a valid AES key
+	short := func([]byte) ([]byte, error) { return make([]byte, 16), nil }
 	if _, err := seal.WrapHMAC(short, seal.Local, nil, nil); !errors.As(err, new(*seal.UnsupportedError)) {
 		t.Errorf("a short HMAC: %v", err)
 	}

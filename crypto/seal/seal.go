@@ -1,9 +1,9 @@
 // Package seal is the interface to a node's seal: the device with the node's keys, usually an HSM.
 // A seal encrypts ("wraps") small secrets under keys that never leave it, and signs as the node.
 //
-// Package pkcs11 is a seal for all devices with a PKCS#11 library. Package tpm is a seal in a TPM
-// 2.0. Package software is a seal in a file, for development. All pass the tests of package
-// sealtest.
+// There are three implementations. Package pkcs11 uses any device that has a PKCS#11 library,
+// package tpm uses a TPM 2.0, and package software uses a file (for development). All pass the
+// tests of package sealtest.
 package seal
 
 import (
@@ -22,7 +22,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Kind is the kind of a seal. It is stored with the cluster's members.
+// Kind names a seal implementation. The cluster stores the Kind of each member's seal.
 type Kind string
 
 // The kinds of seals.
@@ -35,11 +35,11 @@ const (
 // Handle is the name of a key in the seal: 1 to 64 characters of a-z, 0-9 and '-'.
 type Handle string
 
-// Local is the key for a node's own small files (see WriteFile).
+// Local is the handle of the key that encrypts a node's own small files (see WriteFile).
 const Local Handle = "local"
 
-// ShareHandle returns the name of the key that wraps the node's Shamir share. deal is the ID of the
-// set of shares (see package shares).
+// ShareHandle returns the name of the key that wraps the node's Shamir share. The `deal` argument
+// is the ID of the set of shares (see package shares).
 func ShareHandle(deal [8]byte) Handle { return Handle("share-" + hex.EncodeToString(deal[:])) }
 
 // Check returns ErrHandle if h is not a valid name.
@@ -72,7 +72,7 @@ var (
 		"the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
 	// ErrPIN means that the token rejected the PIN. The seal does not retry, because tokens lock
 	// after a few attempts.
-	ErrPIN = errors.New("the token refused the PIN; correct the PIN file and restart the node")
+	ErrPIN = errors.New("the token rejected the PIN; correct the PIN file and restart the node")
 	// ErrNoToken means that no token has the configured label or serial number.
 	ErrNoToken = errors.New(
 		"no token with this label or serial number; check the configuration, and that the token is initialized")
@@ -81,8 +81,8 @@ var (
 	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the
 	// configuration.
 	ErrAmbiguous = errors.New("more than one match")
-	// ErrIdentity means that the identity key is not the node's: the HSM is another one, or has
-	// lost its keys.
+	// ErrIdentity means that the HSM does not have the node's identity key. Either a different HSM
+	// is connected, or the HSM has lost its keys.
 	ErrIdentity = errors.New("the HSM does not have this node's identity key; connect the node's own HSM, or correct the section seal of the configuration")
 	// ErrPermissions means that other users could read a file with a key or PIN.
 	ErrPermissions = errors.New("other users may read this file; make the node's user its owner, and set mode 0600")
@@ -99,33 +99,37 @@ var (
 // Seal is an HSM or a substitute for one. It is safe for concurrent use. Methods return when their
 // context is done, even if the HSM is still working.
 //
-// Besides the errors that it lists, every method with a context can return ErrClosed, ErrDevice,
-// ErrBusy, the context's error, or an error specific to the device. Every method with a Handle can
-// return ErrHandle. Package sealtest checks that the implementations agree.
+// In addition to the errors documented on each method, every method that takes a context can return
+// these common errors: ErrClosed, ErrDevice, ErrBusy, the context's error, or an error specific to
+// the device. Every method that takes a Handle can return ErrHandle. Package sealtest checks that
+// all implementations behave alike.
 type Seal interface {
 	// Kind returns the kind of the seal.
 	Kind() Kind
 
-	// Identity returns the key that signs as the node, in TLS and on checkpoints. It is a P-256 key
-	// and signs SHA-256 digests. It is created when the seal is opened for the first time.
+	// Identity returns the node's identity key, which signs TLS handshakes and audit checkpoints.
+	// It is a P-256 key and signs SHA-256 digests. It is created when the seal is opened for the
+	// first time.
 	Identity() crypto.Signer
 
-	// CreateKey generates a non-exportable wrapping key. It returns ErrKeyExists, or an
-	// *UnsupportedError if the device can't hold such a key.
+	// CreateKey generates a non-exportable wrapping key named h. It returns ErrKeyExists if the
+	// name is taken, or an *UnsupportedError if the device can't hold such a key.
 	CreateKey(ctx context.Context, h Handle) error
 
-	// Wrap encrypts up to MaxPlaintext bytes and binds them to aad. The record is OverheadAES or
-	// OverheadHMAC bytes longer, depending on the key's format. It returns ErrNoKey or ErrTooLarge.
+	// Wrap encrypts up to MaxPlaintext bytes with the key named h, and binds them to aad. The
+	// result is OverheadAES or OverheadHMAC bytes longer than plaintext, depending on the type of
+	// the key. Wrap can return ErrNoKey or ErrTooLarge.
 	Wrap(ctx context.Context, h Handle, plaintext, aad []byte) ([]byte, error)
 
-	// Unwrap decrypts a result of Wrap. It returns ErrNoKey, or ErrAuth if the record was modified
-	// or the key or aad differs.
+	// Unwrap decrypts a result of Wrap. It returns ErrNoKey if there is no key named h. It returns
+	// ErrAuth if the ciphertext was modified, or was created with a different key or aad.
 	Unwrap(ctx context.Context, h Handle, ciphertext, aad []byte) ([]byte, error)
 
 	// DestroyKey deletes a key permanently. A missing key is not an error.
 	DestroyKey(ctx context.Context, h Handle) error
 
-	// Keys returns the sorted handles of all wrapping keys. It returns only the common errors.
+	// Keys returns the sorted handles of all wrapping keys. It returns only the common errors
+	// documented on the Seal interface.
 	Keys(ctx context.Context) ([]Handle, error)
 
 	// Healthy returns nil if the HSM works, and otherwise an error such as ErrDevice.
@@ -175,12 +179,13 @@ func EnsureKey(ctx context.Context, s Seal, h Handle) error {
 
 func fileAAD(name string) []byte { return aad.Tuple("hizo/seal/file/v1", []byte(name)) }
 
-// WriteFile wraps record under the Local key, which it creates if necessary, and atomically writes
-// the result to path with mode 0600. name says what the file contains and is authenticated, so one
-// file can't be substituted for another. ReadFile does not detect a rollback to an older file of
-// the same name.
+// WriteFile encrypts record with the Local key, which it creates if necessary, and atomically
+// writes the result to path with mode 0600. The `name` argument identifies what the file contains.
+// It is authenticated with the content, so one file can't be substituted for another. However,
+// ReadFile can't detect that a file was replaced with an older version of itself.
 //
-// It returns ErrTooLarge above MaxPlaintext bytes, and the errors of s and of durable.WriteFile.
+// It returns ErrTooLarge if record is longer than MaxPlaintext, and passes on errors from the seal
+// and from durable.WriteFile.
 func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) error {
 	if err := EnsureKey(ctx, s, Local); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -225,10 +230,10 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 // maxSecretFile is the maximum size of PIN and key files, in bytes.
 const maxSecretFile = 4 << 20
 
-// ReadSecretFile reads a PIN or key of at most 4 MiB. The caller wipes the result. path must be a
-// pipe, such as /dev/fd/3, or a regular file that belongs to this user or root and has no
-// permissions for group or others. Anything else returns ErrPermissions. It also returns an error
-// for larger content, and the errors of package os, such as fs.ErrNotExist.
+// ReadSecretFile reads a file with a PIN or key. The caller wipes the result. The path must name
+// either a pipe, such as /dev/fd/3, or a regular file that belongs to this user or root and has no
+// permissions for group or others. Otherwise the error is ErrPermissions. Content larger than 4 MiB
+// is also an error. Errors from package os, such as fs.ErrNotExist, are passed on.
 func ReadSecretFile(path string) (secret.Bytes, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -273,7 +278,7 @@ func ReadSecretFile(path string) (secret.Bytes, error) {
 	}
 }
 
-// ErrDigest means that an identity was asked to sign something other than a SHA-256 digest.
+// ErrDigest means that an identity key was asked to sign something other than a SHA-256 digest.
 var ErrDigest = errors.New("identity keys sign SHA-256 digests only")
 
 // CheckDigest returns ErrDigest unless opts names SHA-256 and digest has 32 bytes. Every

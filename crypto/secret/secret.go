@@ -1,10 +1,10 @@
 // Package secret holds plaintext that must not be printed by accident.
 //
-// fmt, slog and the JSON and text encoders print a Bytes as "[redacted]", also inside other values.
-// Only Reveal returns the plaintext.
+// Packages fmt and slog, and the JSON and text encoders, print a Bytes value as "[redacted]", even
+// if it is nested in another value. Only Reveal returns the plaintext.
 //
-// Wipe overwrites the bytes. It does not reach copies that Go made before: when a stack grew, by
-// append, in strings, and inside crypto/aes.
+// Wipe overwrites the bytes. It can't overwrite copies that were made earlier, such as by stack
+// growth, append, conversion to a string, or crypto/aes.
 package secret
 
 import (
@@ -21,9 +21,9 @@ const Redacted = "[redacted]"
 // Bytes refers to secret bytes. Copies of a Bytes share the memory, so wiping one wipes all. The
 // zero value is an empty secret.
 //
-// The field is a *byte and not a slice, because fmt can't call methods on unexported fields of
-// other packages' structs. It would print the content of a slice there, but prints only the address
-// of a pointer.
+// The data is held as a *byte and not as a slice, to keep it out of fmt's output. If a Bytes is an
+// unexported field of another struct, fmt can't call its methods and prints its fields instead. It
+// would print the content of a slice, but prints only the address of a pointer.
 type Bytes struct {
 	data *byte
 	n    int
@@ -46,7 +46,7 @@ func Random(n int) Bytes {
 	return New(b)
 }
 
-// Reveal returns the bytes themselves, not a copy. They are zero after Wipe.
+// Reveal returns the underlying bytes, not a copy, so a later Wipe zeroes the returned slice too.
 func (s Bytes) Reveal() []byte { return unsafe.Slice(s.data, s.n) }
 
 // Len returns the number of bytes.
@@ -55,11 +55,11 @@ func (s Bytes) Len() int { return s.n }
 // Wipe overwrites the bytes with zeros, for every copy of s.
 func (s Bytes) Wipe() { clear(s.Reveal()) }
 
-// Clone returns a copy with memory of its own. It has to be wiped as well.
+// Clone returns a copy that does not share memory with s, and so must be wiped separately.
 func (s Bytes) Clone() Bytes { return Copy(s.Reveal()) }
 
-// Equal reports whether both secrets have the same content. Its duration depends only on their
-// lengths.
+// Equal reports whether both secrets have the same content. It runs in constant time: the duration
+// depends only on the lengths.
 func (s Bytes) Equal(other Bytes) bool {
 	return subtle.ConstantTimeCompare(s.Reveal(), other.Reveal()) == 1
 }

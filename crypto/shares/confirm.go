@@ -12,10 +12,12 @@ import (
 	"github.com/hizo/hizo/crypto/shares/sharetext"
 )
 
-// ErrRecipient means that a text is not an age recipient.
-var ErrRecipient = errors.New("not an age recipient (age1…): make one with `hizo operator keygen`")
+// ErrRecipient means that a string is not an age recipient, which is a public key for the age
+// encryption tool.
+var ErrRecipient = errors.New("not an age recipient (age1…): generate one with `hizo operator keygen`")
 
-// maxRecipient is the maximum length of a recipient. A hybrid recipient has about 2,000 characters.
+// maxRecipient is the maximum length of an age recipient (public key). A post-quantum recipient has
+// about 2,000 characters.
 const maxRecipient = 8 << 10
 
 // ParseRecipient parses a key holder's age recipient ("age1…", https://c2sp.org/age). It returns

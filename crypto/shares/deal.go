@@ -23,14 +23,15 @@ var (
 	// ErrOtherCluster means that a share belongs to another cluster.
 	ErrOtherCluster = errors.New("this share belongs to another cluster")
 	// ErrOtherSet means that a node's share was used as a key holder's, or vice versa.
-	ErrOtherSet = errors.New("this share belongs to the other set: nodes and operators have different shares")
-	// ErrOtherDeal means that a share is from an earlier or later deal (set of Shamir shares).
+	ErrOtherSet = errors.New("this share belongs to the other set: nodes and key holders have different shares")
+	// ErrOtherDeal means that a share belongs to an earlier or later set of Shamir shares than the
+	// expected one.
 	ErrOtherDeal = errors.New("this share is from another deal; use the newest share")
-	// ErrWrongShare matches every WrongShareError.
+	// ErrWrongShare matches any *WrongShareError in errors.Is.
 	ErrWrongShare = errors.New("wrong share")
-	// ErrDuplicateShare matches every DuplicateShareError.
+	// ErrDuplicateShare matches any *DuplicateShareError in errors.Is.
 	ErrDuplicateShare = errors.New("the same share was given twice")
-	// ErrTooFew matches every TooFewError.
+	// ErrTooFew matches any *TooFewError in errors.Is.
 	ErrTooFew = errors.New("not enough shares")
 	// ErrProof means that a node did not prove possession of its share.
 	ErrProof = errors.New(
@@ -48,7 +49,7 @@ func (e *WrongShareError) Error() string {
 	return fmt.Sprintf("wrong share: number %d differs from the dealt one; check the text for mistakes", e.Index)
 }
 
-// Is makes errors.Is(err, ErrWrongShare) hold.
+// Is reports whether target is ErrWrongShare.
 func (*WrongShareError) Is(target error) bool { return target == ErrWrongShare }
 
 // DuplicateShareError means that a share was entered twice.
@@ -59,7 +60,7 @@ func (e *DuplicateShareError) Error() string {
 	return fmt.Sprintf("share number %d was given twice; another one is needed", e.Index)
 }
 
-// Is makes errors.Is(err, ErrDuplicateShare) hold.
+// Is reports whether target is ErrDuplicateShare.
 func (*DuplicateShareError) Is(target error) bool { return target == ErrDuplicateShare }
 
 // TooFewError means that more shares are needed.
@@ -67,10 +68,10 @@ type TooFewError struct{ Have, Need int }
 
 // Error says how many shares are present and how many are needed.
 func (e *TooFewError) Error() string {
-	return fmt.Sprintf("%d of %d needed shares are there: more operators have to enter theirs", e.Have, e.Need)
+	return fmt.Sprintf("%d of %d needed shares are there: more key holders have to enter theirs", e.Have, e.Need)
 }
 
-// Is makes errors.Is(err, ErrTooFew) hold.
+// Is reports whether target is ErrTooFew.
 func (*TooFewError) Is(target error) bool { return target == ErrTooFew }
 
 // Commitment is the salted SHA-256 hash of one share. It reveals nothing about the share.
@@ -94,7 +95,8 @@ type Deal struct {
 // reconstruct the secret; fewer reveal nothing about it. The caller wipes the secret and the
 // shares.
 //
-// It returns ErrThreshold unless 1 ≤ t ≤ n ≤ MaxCount, and an error if set is unknown.
+// It returns ErrThreshold unless 1 ≤ t ≤ n ≤ MaxCount, and an error if the `set` argument is
+// neither NodeSet nor KeyHolderSet.
 func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, error) {
 	if !set.valid() {
 		return secret.Bytes{}, Deal{}, nil, fmt.Errorf("split: unknown set %d", set)
@@ -106,8 +108,8 @@ func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, er
 	rand.Read(deal.ID[:])
 
 	scalar := group.Ristretto255.RandomNonZeroScalar(rand.Reader)
-	// In package secretsharing, t is the largest number of shares that reveals nothing: the
-	// threshold minus one.
+	// secretsharing.New takes the threshold minus one, which is the largest number of shares that
+	// reveals nothing about the secret.
 	dealt := secretsharing.New(rand.Reader, uint(t-1), scalar).Share(uint(n))
 
 	list := make([]Share, n)
@@ -132,8 +134,8 @@ func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, er
 	return root, deal, list, nil
 }
 
-// commit hashes all fields of a share. The value can't be guessed from the hash, because it has 252
-// random bits.
+// commit returns the salted hash of all fields of a share. The share's value has 252 random bits,
+// so it can't be guessed from the hash.
 func commit(s Share, salt [16]byte) [32]byte {
 	return sha256.Sum256(aad.Tuple("hizo/share/commitment/v1", salt[:],
 		s.Cluster[:], []byte{byte(s.Set)}, s.Deal[:], []byte{s.Threshold}, []byte{s.Index}, s.value.Reveal()))
@@ -155,8 +157,8 @@ func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 	return secret.New(key), nil
 }
 
-// Check returns nil if s is a share of this deal. Otherwise it returns ErrOtherCluster,
-// ErrOtherSet, ErrOtherDeal or a *WrongShareError.
+// Check returns nil if s is one of the shares that d describes. Otherwise it returns
+// ErrOtherCluster, ErrOtherSet, ErrOtherDeal or a *WrongShareError.
 func (d Deal) Check(s Share) error {
 	switch {
 	case s.Cluster != d.Cluster:
@@ -179,9 +181,9 @@ func (d Deal) Check(s Share) error {
 	return &WrongShareError{Index: s.Index}
 }
 
-// Combine reconstructs the deal's 32-byte secret from at least Threshold shares, in any order. The
-// caller wipes it. Every share is verified first, even a surplus one. It returns the errors of
-// Check, a *DuplicateShareError or a *TooFewError.
+// Combine reconstructs the 32-byte secret from at least d.Threshold shares, in any order. The
+// caller wipes the secret. All given shares are verified first, even if there are more than needed.
+// It returns the errors of Check, a *DuplicateShareError or a *TooFewError.
 func (d Deal) Combine(list []Share) (secret.Bytes, error) {
 	var seen [256]bool
 	for _, s := range list {
@@ -220,9 +222,10 @@ func (d Deal) interpolate(list []Share) (secret.Bytes, error) {
 	return d.secret(scalar)
 }
 
-// Prove returns a 32-byte proof of possession of s. The proof is an HMAC-SHA256 (RFC 2104), keyed
-// with the share's value, over the share's metadata, the nonce, the deal's number and the node ID.
-// The leader checks it with VerifyProof before it discards the shares that it generated.
+// Prove returns a 32-byte proof that a node holds the share s. The proof is an HMAC-SHA256 (RFC
+// 2104), keyed with the share's value. It covers the share's metadata, the nonce, the number of the
+// set of shares, and the node ID. The leader, which generated the shares, checks the proof with
+// VerifyProof before it discards its own copies.
 func Prove(s Share, nonce []byte, number uint64, node string) []byte {
 	m := hmac.New(sha256.New, s.value.Reveal())
 	b := aad.AppendString(nil, "hizo/share/proof/v1")

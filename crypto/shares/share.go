@@ -1,15 +1,17 @@
 // Package shares splits a secret into n shares, of which any t reconstruct it (Shamir's secret
 // sharing).
 //
-// A deal is one such splitting, with a new secret each time. The secret has 32 bytes and is derived
-// by HKDF from a random scalar of ristretto255 (RFC 9496). Deal is the public part of a deal and is
-// replicated. It has a salted hash of each share, so a wrong share is recognized when it is
-// entered. (Feldman's commitments would reveal the secret to a quantum computer.)
+// A deal is one set of shares that were generated together. Each deal has a new 32-byte secret,
+// derived by HKDF from a random scalar of ristretto255 (RFC 9496). The Deal type holds the public
+// part of a deal and is replicated. It has a salted hash of each share, so a wrong share is
+// recognized when it is entered. (Hashes are used instead of Feldman commitments, which would
+// reveal the secret to a quantum computer.)
 //
 //	share, 60 bytes:  format(1) cluster(16) set(1) deal(8) threshold(1) index(1) value(32)
 //
-// Package sharetext has the text form of a share. This package writes no shares to disk. Nodes
-// encrypt their share with their seal before they store it, with StorageAAD as context.
+// Package sharetext implements the text form of a share. Package shares itself never writes shares
+// to disk. Before a node stores its share, it encrypts the share with its seal device, using
+// StorageAAD as additional authenticated data.
 package shares
 
 import (
@@ -28,10 +30,11 @@ import (
 // Set says who holds a group of shares: the nodes or the key holders.
 type Set uint8
 
-// There are two sets. The root key is stored twice, encrypted once for each set.
+// There are two sets of shares. The cluster stores two encrypted copies of the root key, and each
+// set unlocks one of them.
 const (
-	NodeSet     Set = 1 // each voter has a share, encrypted by its HSM
-	OperatorSet Set = 2 // each key holder has a share
+	NodeSet      Set = 1 // each voting node has a share, encrypted by the node's HSM
+	KeyHolderSet Set = 2 // each key holder has a share
 )
 
 // String implements fmt.Stringer.
@@ -39,13 +42,13 @@ func (s Set) String() string {
 	switch s {
 	case NodeSet:
 		return "node"
-	case OperatorSet:
-		return "operator"
+	case KeyHolderSet:
+		return "key holder"
 	}
 	return fmt.Sprintf("Set(%d)", uint8(s))
 }
 
-func (s Set) valid() bool { return s == NodeSet || s == OperatorSet }
+func (s Set) valid() bool { return s == NodeSet || s == KeyHolderSet }
 
 // DealID is the random ID of a deal, that is, of one set of Shamir shares.
 type DealID [8]byte
@@ -61,7 +64,7 @@ const (
 var (
 	// ErrText means that a text is not a share.
 	ErrText = sharetext.ErrText
-	// ErrFormat means that bytes are not a share or deal in a known format.
+	// ErrFormat means that data is not a valid encoding of a Share or a Deal.
 	ErrFormat = errors.New("not a share or deal of a known format")
 )
 
@@ -71,11 +74,12 @@ type Share struct {
 	Set       Set
 	Deal      DealID
 	Threshold uint8
-	Index     uint8 // x coordinate, 1 to Count; never 0, where the polynomial equals the secret
+	Index     uint8 // x coordinate of the share, 1 to Deal.Count; x = 0 would be the secret itself
 	value     secret.Bytes
 }
 
-// ID returns a name of the share for messages. It does not contain the value.
+// ID returns a description that identifies the share in messages. It does not contain the share's
+// value.
 func (s Share) ID() string {
 	return fmt.Sprintf("%s share %d of deal %s", s.Set, s.Index, s.Deal)
 }
@@ -92,16 +96,16 @@ func (s Share) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte(s.String())) 
 // LogValue implements slog.LogValuer.
 func (s Share) LogValue() slog.Value { return slog.StringValue(s.String()) }
 
-// MarshalJSON returns String as a JSON string, and never fails. Only Text, Encrypt and
-// MarshalBinary encode the value.
+// MarshalJSON returns the redacted result of s.String as a JSON string, and never fails. Only Text,
+// Encrypt and MarshalBinary encode the share's value.
 func (s Share) MarshalJSON() ([]byte, error) { return []byte(`"` + s.String() + `"`), nil }
 
 // Wipe overwrites the value in memory.
 func (s Share) Wipe() { s.value.Wipe() }
 
-// MarshalBinary encodes the share with its value in sharetext.Size bytes; see the package comment.
-// The caller wipes the result. It returns ErrFormat if the share is incomplete, like the zero
-// Share.
+// MarshalBinary encodes the share, including its secret value, in sharetext.Size bytes. The package
+// comment shows the layout. The caller wipes the result. It returns ErrFormat if the share is
+// incomplete, as the zero Share is.
 func (s Share) MarshalBinary() ([]byte, error) {
 	if !s.Set.valid() || s.Index == 0 || s.Threshold == 0 || s.value.Len() != valueSize {
 		return nil, ErrFormat
@@ -115,9 +119,9 @@ func (s Share) MarshalBinary() ([]byte, error) {
 	return append(b, s.value.Reveal()...), nil
 }
 
-// UnmarshalBinary decodes a result of MarshalBinary, and copies the value. For a wrong length,
-// format, set, index, threshold or scalar it returns ErrFormat and leaves s unchanged. Deal.Check
-// verifies the value.
+// UnmarshalBinary decodes a result of MarshalBinary, and does not retain b. If the length or any
+// field is invalid, it returns ErrFormat and leaves s unchanged. It does not check that the share
+// is genuine. Use Deal.Check for that.
 func (s *Share) UnmarshalBinary(b []byte) error {
 	if len(b) != sharetext.Size || b[0] != shareFormat {
 		return ErrFormat
@@ -129,7 +133,9 @@ func (s *Share) UnmarshalBinary(b []byte) error {
 		return ErrFormat
 	}
 	if err := group.Ristretto255.NewScalar().UnmarshalBinary(b[28:]); err != nil {
-		return ErrFormat // reject unreduced scalars, so that each share has only one encoding
+		// reject values not reduced modulo the group order, so that each share has only one
+		// encoding
+		return ErrFormat
 	}
 	out.value = secret.Copy(b[28:])
 	*s = out
@@ -161,8 +167,9 @@ func ParseText(text string) (Share, error) {
 	return s, err
 }
 
-// StorageAAD returns the AAD with which a node's seal wraps its share. A wrapped share therefore
-// does not decrypt for another cluster, node or set of shares.
+// StorageAAD returns the additional authenticated data with which a node encrypts its share for
+// storage. It ensures that a stored share can't be decrypted for another cluster, node or set of
+// shares.
 func StorageAAD(cluster [16]byte, deal DealID, node string) []byte {
 	return aad.Tuple("hizo/share/stored/v1", cluster[:], deal[:], []byte(node))
 }

@@ -93,7 +93,7 @@ func TestEverySubset(t *testing.T) {
 // One share fewer than the threshold does not yield the secret, even for an attacker who lowers the
 // threshold and skips the commitment checks.
 func TestFewerSharesDontInterpolate(t *testing.T) {
-	s, deal, list := split(t, shares.OperatorSet, 3, 5)
+	s, deal, list := split(t, shares.KeyHolderSet, 3, 5)
 	deal.Threshold = 2
 	subsets(list, 2, func(chosen []shares.Share) {
 		got, err := deal.Combine(chosen)
@@ -114,7 +114,7 @@ func TestDealsDiffer(t *testing.T) {
 	}
 }
 
-func TestSplitRefuses(t *testing.T) {
+func TestSplitRejects(t *testing.T) {
 	for _, c := range []struct{ threshold, n int }{{0, 3}, {-1, 3}, {4, 3}, {1, 0}, {2, shares.MaxCount + 1}} {
 		if _, _, _, err := shares.Split(cluster, shares.NodeSet, c.threshold, c.n); !errors.Is(err,
 			shares.ErrThreshold) {
@@ -131,8 +131,8 @@ func TestSplitRefuses(t *testing.T) {
 }
 
 func TestWrongSharesAreNamed(t *testing.T) {
-	_, deal, list := split(t, shares.OperatorSet, 2, 3)
-	_, _, others := split(t, shares.OperatorSet, 2, 3)
+	_, deal, list := split(t, shares.KeyHolderSet, 2, 3)
+	_, _, others := split(t, shares.KeyHolderSet, 2, 3)
 
 	// edit changes a share's encoding, as someone with a text editor could.
 	edit := func(s shares.Share, f func(b []byte)) shares.Share {
@@ -165,7 +165,7 @@ func TestWrongSharesAreNamed(t *testing.T) {
 			copy(b[18:26], deal.ID[:])
 		}), shares.ErrWrongShare, 2},
 		"empty": {
-			shares.Share{Cluster: cluster, Set: shares.OperatorSet, Deal: deal.ID, Index: 1}, shares.ErrWrongShare, 1,
+			shares.Share{Cluster: cluster, Set: shares.KeyHolderSet, Deal: deal.ID, Index: 1}, shares.ErrWrongShare, 1,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -218,7 +218,7 @@ func TestProof(t *testing.T) {
 }
 
 func TestText(t *testing.T) {
-	_, deal, list := split(t, shares.OperatorSet, 2, 3)
+	_, deal, list := split(t, shares.KeyHolderSet, 2, 3)
 	s := text(t, list[0])
 	for _, form := range []string{s, strings.ToUpper(s), "  " + s + "\n"} {
 		got, err := shares.ParseText(form)
@@ -235,7 +235,7 @@ func TestText(t *testing.T) {
 	// Every single mistyped character, swap of adjacent characters and truncation is detected, and
 	// no error quotes the input or the correct text.
 	const charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
-	refuse := func(what, typed string) {
+	reject := func(what, typed string) {
 		t.Helper()
 		_, err := shares.ParseText(typed)
 		if !errors.Is(err, shares.ErrText) && !errors.Is(err, shares.ErrFormat) {
@@ -251,16 +251,16 @@ func TestText(t *testing.T) {
 	for i := range s {
 		for _, c := range charset + "1bioA!" {
 			if byte(c) != s[i] {
-				refuse(fmt.Sprintf("character %d is %c", i, c), s[:i]+string(c)+s[i+1:])
+				reject(fmt.Sprintf("character %d is %c", i, c), s[:i]+string(c)+s[i+1:])
 			}
 		}
-		refuse("cut", s[:i])
+		reject("cut", s[:i])
 		if i > 0 && s[i] != s[i-1] {
-			refuse("swapped", s[:i-1]+string([]byte{s[i], s[i-1]})+s[i+1:])
+			reject("swapped", s[:i-1]+string([]byte{s[i], s[i-1]})+s[i+1:])
 		}
 	}
-	refuse("longer", s+"q")
-	refuse("huge", s+strings.Repeat("q", 1<<20))
+	reject("longer", s+"q")
+	reject("huge", s+strings.Repeat("q", 1<<20))
 	// The older bech32 checksum (BIP 173) must be rejected, because it misses insertions before a
 	// final "p".
 	_, groups, err := bech32.DecodeNoLimit(s)
@@ -271,12 +271,12 @@ func TestText(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refuse("bech32 without m", old)
-	refuse("another kind", "age-secret-key-1"+s[10:])
+	reject("bech32 without m", old)
+	reject("another kind", "age-secret-key-1"+s[10:])
 }
 
 func TestSharesRedact(t *testing.T) {
-	_, _, list := split(t, shares.OperatorSet, 2, 3)
+	_, _, list := split(t, shares.KeyHolderSet, 2, 3)
 	value := binary(t, list[0])[28:]
 	var out bytes.Buffer
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%q", "%d"} {
@@ -320,12 +320,12 @@ func TestStorageAAD(t *testing.T) {
 type vector struct {
 	Deal, Secret []byte
 	Texts        []string
-	Proof        []byte // Prove of the first share with nonce "nonce", number 7, node "node-1"
+	Proof        []byte // result of Prove for the first share, with nonce "nonce", number 7 and node "node-1"
 }
 
 func TestGolden(t *testing.T) {
 	v := golden.Load(t, "deal.json", func() vector {
-		s, deal, list := split(t, shares.OperatorSet, 2, 3)
+		s, deal, list := split(t, shares.KeyHolderSet, 2, 3)
 		b, err := deal.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
@@ -363,7 +363,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-func TestDealDecoderRefuses(t *testing.T) {
+func TestDealDecoderRejects(t *testing.T) {
 	_, deal, _ := split(t, shares.NodeSet, 2, 3)
 	good, err := deal.MarshalBinary()
 	if err != nil {
@@ -392,7 +392,7 @@ func TestDealDecoderRefuses(t *testing.T) {
 }
 
 func FuzzParseText(f *testing.F) {
-	_, _, list := split(f, shares.OperatorSet, 2, 3)
+	_, _, list := split(f, shares.KeyHolderSet, 2, 3)
 	f.Add(text(f, list[0]))
 	f.Add("hizoshare1")
 	f.Add("")
@@ -408,7 +408,7 @@ func FuzzParseText(f *testing.F) {
 }
 
 func FuzzShare(f *testing.F) {
-	_, _, list := split(f, shares.OperatorSet, 2, 3)
+	_, _, list := split(f, shares.KeyHolderSet, 2, 3)
 	f.Add(binary(f, list[0]))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -420,7 +420,7 @@ func FuzzShare(f *testing.F) {
 }
 
 func FuzzDeal(f *testing.F) {
-	_, deal, list := split(f, shares.OperatorSet, 2, 3)
+	_, deal, list := split(f, shares.KeyHolderSet, 2, 3)
 	b, err := deal.MarshalBinary()
 	if err != nil {
 		f.Fatal(err)

@@ -1,5 +1,6 @@
-// Package testenv decides which tests can run on this machine, and shields them from its settings.
-// It is in the lowest layer so that the tests of every package can import it.
+// Package testenv decides which tests can run on this machine, and isolates tests from the
+// machine's settings. It is in the lowest layer of the import hierarchy, so that the tests of every
+// package can import it.
 //
 // Tests come in two tiers. `make test` runs those that need at most SoftHSM2, PostgreSQL and common
 // command-line tools, except tests whose names end in _Slow. `make test-integration` runs all
@@ -19,11 +20,11 @@ import (
 	"time"
 )
 
-// IsIntegration reports whether the integration tier runs.
+// IsIntegration reports whether integration tests are enabled (HIZO_TEST_INTEGRATION).
 func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
 
-// Integration skips the test unless the integration tier runs. The argument names the external
-// programs that the test requires, such as "redis-server".
+// Integration skips the test unless integration tests are enabled. The `needs` argument names the
+// external programs that the test requires, such as "redis-server".
 func Integration(t testing.TB, needs string) {
 	t.Helper()
 	if !IsIntegration() {
@@ -31,8 +32,8 @@ func Integration(t testing.TB, needs string) {
 	}
 }
 
-// Size picks the size of an exhaustive test or a load test. It returns its second argument in the
-// integration tier, and its first otherwise.
+// Size picks the size of an exhaustive test or a load test. It returns the full size if integration
+// tests are enabled, and the small size otherwise.
 func Size(small, full int) int {
 	if IsIntegration() {
 		return full
@@ -40,14 +41,14 @@ func Size(small, full int) int {
 	return small
 }
 
-// TimeLimit returns the time limit for a step that is specified to take at most d. It is d in the
-// integration tier. Otherwise it is ten times d, because the machine may be busy, and the test only
-// has to detect a hang.
+// TimeLimit returns the timeout for a test step that should take at most d. If integration tests
+// are enabled, the timeout is exactly d. Otherwise it is ten times d, because the machine may be
+// busy and the test only has to detect a hang.
 func TimeLimit(d time.Duration) time.Duration { return d * time.Duration(Size(10, 1)) }
 
-// Missing skips the test because a program is not installed; err must name the program. In CI and
-// in the integration tier it fails the test instead, so that nothing is left out unnoticed. A nil
-// err does nothing.
+// Missing skips the test because a program is not installed. The error must name the program. In
+// CI, or if integration tests are enabled, Missing fails the test instead, so that no test is
+// skipped unnoticed. It does nothing if err is nil.
 func Missing(t testing.TB, err error) {
 	t.Helper()
 	switch {
@@ -59,8 +60,8 @@ func Missing(t testing.TB, err error) {
 	}
 }
 
-// Programs calls Missing unless all programs are in PATH, and then calls Isolate. It returns the
-// path of the first program.
+// Programs checks that the named programs are in PATH, and calls Missing if one is not. It then
+// calls Isolate, and returns the path of the first program.
 func Programs(t testing.TB, first string, more ...string) string {
 	t.Helper()
 	find := func(name string) string {
@@ -78,9 +79,10 @@ func Programs(t testing.TB, first string, more ...string) string {
 	return path
 }
 
-// Isolate keeps the programs that tests start from inheriting the developer's settings: HTTP
-// proxies, the variables that configure Hizo, Vault and PostgreSQL clients, and ignored signals.
-// nohup ignores SIGHUP, and a shell script ignores SIGINT in background jobs.
+// Isolate prevents programs started by tests from inheriting the developer's settings. It unsets
+// the environment variables that configure HTTP proxies and the Hizo, Vault and PostgreSQL clients.
+// It also makes sure that child processes do not ignore SIGHUP or SIGINT, even if this process was
+// started with those signals ignored, for example by nohup.
 //
 // Isolate changes the whole process. A test binary that runs as a helper process must not call it.
 func Isolate() { isolate() }

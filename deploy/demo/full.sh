@@ -20,7 +20,7 @@ run hizo vault create ml
 show "hizo secret put ml/iris/source password=-      (the value comes by standard input)"
 printf '%s' "$password" | hizo secret put ml/iris/source password=- 2>&1 | indent
 
-step "Dana, a data scientist without a role, is refused"
+step "Dana, a data scientist without a role, is rejected"
 dana=$(random 18)
 show "hizo user create dana --password-stdin"
 printf '%s' "$dana" | hizo user create dana --password-stdin 2>&1 | indent
@@ -100,7 +100,7 @@ step "Nothing that the cluster wrote holds the password"
   { if grep -rlF -f - "$DEMO_DIR/cluster"; then fail "the password is in the files above"; fi; }
 say "searched $(find "$DEMO_DIR/cluster" -type f | wc -l) files of logs, state and keys: in plain, base64 and hex"
 
-step "Every access is in the replicated audit log, refusals too, and a check shows that no record is missing or changed"
+step "Every access is in the replicated audit log, rejections too, and a check shows that no record is missing or changed"
 run hizo audit search --resource ml/iris/source
 if postgres_installed && pgbouncer_installed; then run hizo audit search --resource ml/pg/train; fi
 run hizo audit verify

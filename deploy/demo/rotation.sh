@@ -66,7 +66,7 @@ await "the rotation has finished" rotation_finished ml/pg/train
 run hizo rotation history ml/pg/train
 run hizo secret versions ml/pg/train
 
-step "The old password is refused"
+step "The old password is rejected"
 show "psql -U train_a      (with the password from before: at the primary, at the standby, at PgBouncer)"
 for port in "$PGPORT" "$standby_port" "$pgbouncer_port"; do
   if PGPASSWORD=$first psql -XAtq -p "$port" -d iris -U train_a -c 'SELECT 1' >"$files/old.out" 2>&1; then

@@ -44,20 +44,20 @@ groups:
         labels: {severity: info}
         annotations:
           summary: 'The cluster was sealed with hizo cluster seal'
-          description: 'Operators'' shares open it again: hizo cluster unseal.'
+          description: 'Key holders'' shares open it again: hizo cluster unseal.'
       - alert: HizoOneSecurityEngineer
         expr: 'max by (job) (hizo_security_engineers) == 1'
         for: 24h
         labels: {severity: warning}
         annotations:
           summary: 'Only one SecurityEngineer is enabled'
-          description: 'If that person leaves or forgets the password, operators have to let another one in. Give somebody else that role too: hizo role grant SecurityEngineer NAME.'
+          description: 'If that user leaves or forgets the password, key holders have to let another one in. Grant the role to a second user: hizo role grant SecurityEngineer NAME.'
       - alert: HizoBreakGlassUsed
         expr: 'max by (job) (hizo_cluster_time_seconds - hizo_break_glass_timestamp_seconds) < 86400'
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: 'Operators let a new SecurityEngineer in'
+          summary: 'Key holders let a new SecurityEngineer in'
           description: 'If nobody knows why: hizo audit search --action access.enroll, and hizo role list.'
       - alert: HizoBehind
         expr: 'hizo_lag_seconds > 30'
@@ -121,7 +121,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The audit log grows without signed checkpoints'
-          description: 'A majority of the members has to sign. A node that refuses says why in its log: its state may have been rolled back.'
+          description: 'A majority of the members has to sign. A node that refuses to sign says why in its log: its state may have been rolled back.'
       - alert: HizoForgedRecords
         expr: 'increase(hizo_forged_records_total[1h]) > 0'
         for: 0m
@@ -204,7 +204,7 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'Somebody has proposed to change an audit sink or the retention'
+          summary: 'A change to an audit sink or the retention is pending'
           description: 'hizo audit sink list. If nobody knows why: hizo audit sink cancel.'
       - alert: HizoShareMissing
         expr: 'max by (job) (hizo_members{state="without_share"}) > 0 and max by (job) (hizo_share_threshold) > 0'

@@ -26,8 +26,8 @@ tests:
           - exp_labels: {severity: warning, job: hizo}
             exp_annotations:
               summary: Only one SecurityEngineer is enabled
-              description: "If that person leaves or forgets the password, operators have to let another one in. Give somebody else that role too: hizo role grant SecurityEngineer NAME."
-  - name: operators let a SecurityEngineer in
+              description: "If that user leaves or forgets the password, key holders have to let another one in. Grant the role to a second user: hizo role grant SecurityEngineer NAME."
+  - name: key holders let a SecurityEngineer in
     interval: 30m
     input_series:
       - {series: 'hizo_cluster_time_seconds{job="hizo",instance="n1"}', values: '1750000000+1800x100'}
@@ -39,7 +39,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: Operators let a new SecurityEngineer in
+              summary: Key holders let a new SecurityEngineer in
               description: "If nobody knows why: hizo audit search --action access.enroll, and hizo role list."
       - {eval_time: 40h, alertname: HizoBreakGlassUsed, exp_alerts: []}
   - name: an audit sink fails
@@ -81,7 +81,7 @@ tests:
             exp_annotations:
               summary: An audit sink skipped records
               description: "hizo audit search --action sink.skip names them; then hizo audit sink resend."
-  - name: somebody has proposed to change an audit sink or the retention
+  - name: a change to an audit sink or the retention is pending
     interval: 30m
     input_series:
       - {series: 'hizo_audit_sink_changes{job="hizo",instance="n1"}', values: '0x3 1x9'}
@@ -92,5 +92,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hizo}
             exp_annotations:
-              summary: Somebody has proposed to change an audit sink or the retention
+              summary: A change to an audit sink or the retention is pending
               description: "hizo audit sink list. If nobody knows why: hizo audit sink cancel."

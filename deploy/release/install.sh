@@ -99,7 +99,7 @@ main() {
   case $(uname -m) in
     x86_64 | amd64) processor=amd64 ;;
     aarch64 | arm64) processor=arm64 ;;
-    *) fail "there is no release for the processor $(uname -m): build Hizo with make build" ;;
+    *) fail "no release for the architecture $(uname -m): build Hizo with make build" ;;
   esac
   [ $system = linux ] || [ "$programs" = hizo ] || fail "the server runs on Linux only: leave out --server"
   if [ -z "$prefix" ]; then

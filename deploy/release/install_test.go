@@ -121,7 +121,7 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-func TestInstallRefuses(t *testing.T) {
+func TestInstallRejects(t *testing.T) {
 	dir, url := newRelease(t)
 	write(t, filepath.Join(dir, "hizod_1.2.3_linux_amd64.tar.gz"),
 		read(t, filepath.Join(dir, "hizo_1.2.3_linux_arm64.tar.gz")))
@@ -135,7 +135,7 @@ func TestInstallRefuses(t *testing.T) {
 		"usage:":                   {debian, ""},
 		"can't be checked":         {machine{"dash", "Linux", "x86_64", "curl"}, url},
 		"hizo for darwin/amd64":    {machine{"dash", "Darwin", "x86_64", debian.tools}, url},
-		"the processor riscv64":    {machine{"dash", "Linux", "riscv64", debian.tools}, url},
+		"the architecture riscv64":    {machine{"dash", "Linux", "riscv64", debian.tools}, url},
 	} {
 		prefix, out, err := c.install(t, strings.Fields(c.args)...)
 		if err == nil || !strings.Contains(out, want) {
@@ -149,7 +149,7 @@ func TestInstallRefuses(t *testing.T) {
 
 // The installer must not follow a redirect to plain HTTP, where an attacker could replace both the
 // archive and its checksum.
-func TestInstallRefusesRedirectToHTTP(t *testing.T) {
+func TestInstallRejectsRedirectToHTTP(t *testing.T) {
 	_, url := newRelease(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, url+r.URL.Path, http.StatusFound)

@@ -1,4 +1,4 @@
-# Configuration of a node that systemd runs. README.md says how to fill it in. hizod refuses unknown keys and names their line.
+# Configuration of a node that systemd runs. README.md says how to fill it in. hizod rejects unknown keys and names their line.
 # All keys are in /usr/share/doc/hizod/docs/running.md
 
 node: NODE                      # unique in the cluster; never change it

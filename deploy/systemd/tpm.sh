@@ -15,11 +15,11 @@ fail() {
   on journalctl --no-pager --output=cat --lines=20 -u hizod -u tpm >&2 || true
   exit 1
 }
-# refused TEXT: the service must fail to start, and say so.
-refused() {
+# rejected TEXT: the service must fail to start, and say so.
+rejected() {
   ! on 'systemctl daemon-reload; systemctl restart hizod' 2>/dev/null || fail "the node started; expected: $1"
   on "timeout 20 sh -c 'until journalctl -u hizod | grep -q \"$1\"; do sleep 0.1; done'" || fail "the log does not say: $1"
-  echo "ok   refused: $1"
+  echo "ok   rejected: $1"
 }
 identity() { on 'systemctl --quiet is-active hizod && cat /var/lib/hizo/data/identity' || fail "the node does not run"; }
 
@@ -29,14 +29,14 @@ runs_on_its_tpm() {
   ! on 'hizod-offline tpm remove --confirm n2' || fail "the keys were removed without a confirmation"
   local dropin=/etc/systemd/system/hizod.service.d/tpm.conf
   on "sed -i.whole /^SupplementaryGroups/d $dropin"
-  refused 'this user is not allowed to open the TPM'
+  rejected 'this user is not allowed to open the TPM'
   on "rm $dropin"
-  refused '/dev/tpmrm0 does not exist'
+  rejected '/dev/tpmrm0 does not exist'
   on "mv $dropin.whole $dropin; systemctl daemon-reload; systemctl restart hizod"
   [ "$(identity)" = "$first" ] || fail "the identity has changed"
 }
 makes_no_keys_by_itself() {
-  refused 'this node has no state file for its TPM'
+  rejected 'this node has no state file for its TPM'
   on 'systemctl stop hizod'
 }
 refuses_a_new_kernel() {
@@ -49,7 +49,7 @@ tpm = os.open("/dev/tpmrm0", os.O_RDWR | os.O_NOCTTY)
 os.write(tpm, bytes.fromhex("8002 00000041 00000182 00000009 00000009 40000009 0000 00 0000 00000001 000b") + b"k" * 32)
 assert os.read(tpm, 4096)[6:10] == bytes(4)
 PYTHON
-  refused 'this boot state is not approved'
+  rejected 'this boot state is not approved'
 }
 has_the_same_identity() {
   [ "$(identity)" = "$bound" ] || fail "the identity has changed"

@@ -19,8 +19,8 @@ const Start = 1_750_000_000_000
 // clusterID is the ID of the cluster that Genesis creates.
 var clusterID = [16]byte{1, 2, 3}
 
-// Builder creates commands and log entries. The zero Builder begins at index 1, term 1 and time
-// Start.
+// Builder creates commands and Raft log entries for tests. The zero Builder begins at index 1 and
+// term 1, with the Start constant as its time.
 type Builder struct {
 	Index, Term uint64
 	Time        int64
@@ -36,7 +36,7 @@ func (b *Builder) Entry(commands ...fsm.Command) *raft.Log {
 	return b.Log(e)
 }
 
-// Log creates the next log entry from an Entry.
+// Log encodes e as the next Raft log entry.
 func (b *Builder) Log(e fsm.Entry) *raft.Log {
 	b.Index++
 	b.Term = max(b.Term, 1)
@@ -57,7 +57,8 @@ func (b *Builder) RequestID() [16]byte {
 	return RequestID(b.Now(), b.ids)
 }
 
-// RequestID creates a UUIDv7 (RFC 9562 section 5.7) from a time in ms and a number.
+// RequestID creates a UUIDv7 (RFC 9562 section 5.7) from a Unix time in milliseconds, with n in
+// place of the random bits.
 func RequestID(ms int64, n uint64) (id [16]byte) {
 	binary.BigEndian.PutUint64(id[:8], uint64(ms)<<16)
 	binary.BigEndian.PutUint64(id[8:], n)
@@ -65,8 +66,8 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command creates an authorized command. It has one audit record and a request ID, if its kind uses
-// them.
+// Command returns a command that is marked as authorized. It adds an audit record unless the
+// command's Kind has Unaudited set, and a request ID unless the Kind has NoDedup set.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()
@@ -83,7 +84,7 @@ func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm
 	return c
 }
 
-// Read creates a ReadVersions with an audit record for each reference.
+// Read returns a ReadVersions command with one audit record for each element of refs.
 func (b *Builder) Read(principal string, refs ...fsm.Ref) fsm.Command {
 	c := b.Command(principal, "reveal", "", &fsm.ReadVersions{Refs: refs})
 	c.Audits = nil
@@ -96,13 +97,13 @@ func (b *Builder) Read(principal string, refs ...fsm.Ref) fsm.Command {
 	return c
 }
 
-// Genesis returns a command that starts a cluster with the single node n1, and an enrollment whose
-// hash is HashOf("enrolment").
+// Genesis returns a command that initializes a cluster with the single node n1. The command also
+// stores an enrollment token for the first user, with the hash HashOf("enrolment").
 func (b *Builder) Genesis() fsm.Command {
 	return b.Command("anonymous", "genesis", "cluster", &fsm.Genesis{
 		Cluster: fsm.Cluster{
 			ID: clusterID, Name: "test", RootGeneration: 1, RootID: []byte("root"), MACGeneration: 1,
-			AuditGeneration: 1, AuditPublicKey: []byte("audit"), OperatorRoot: []byte("sealed root"),
+			AuditGeneration: 1, AuditPublicKey: []byte("audit"), KeyHolderRoot: []byte("sealed root"),
 		},
 		Member: fsm.Member{
 			ID: "n1", PeerAddr: "n1:1", ClientAddr: "n1:2", Key: Key("n1"), SealKind: "pkcs11", Approved: true,
@@ -117,8 +118,9 @@ func (b *Builder) Genesis() fsm.Command {
 	})
 }
 
-// Enroll returns a command that creates the named user with the enrollment from Genesis. The user
-// is a SecurityEngineer with a token whose hash is HashOf(token).
+// Enroll returns a command that creates the named user, using the enrollment token that
+// Builder.Genesis stores. The user gets the SecurityEngineer role and a login token with the hash
+// HashOf(token).
 func (b *Builder) Enroll(name, token string) fsm.Command {
 	return b.Command("anonymous", "enrol", "user/"+name, &fsm.Enroll{
 		Hash: HashOf("enrolment"), User: fsm.User{Name: name, Password: []byte("sealed"), Generation: 1},
@@ -135,7 +137,7 @@ func (b *Builder) Token(principal, token string) fsm.Token {
 	}
 }
 
-// Vault creates a vault with its first key.
+// Vault returns a command that creates a vault with its first key.
 func (b *Builder) Vault(name string) fsm.Command {
 	return b.Command("user/alice", "vault.create", name, &fsm.VaultCreate{
 		Vault: fsm.Vault{Name: name, Generation: 1, MAC: []byte("mac")},
@@ -183,8 +185,8 @@ func Key(node string) []byte {
 	return public
 }
 
-// Reading returns a clock reading for the given Unix time in milliseconds. The node signs it for
-// the store's current ClockState and the cluster of Builder.Genesis.
+// Reading returns a clock reading of the given Unix time in milliseconds, signed by the named node.
+// The signature covers the store's current ClockState and the cluster ID that Builder.Genesis uses.
 func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
 	signature, err := crypto.SignMessage(NodeKey(node), nil, r.Message(clusterID, store.ClockState()), crypto.SHA256)

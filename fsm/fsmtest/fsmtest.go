@@ -52,7 +52,7 @@ func Check(t testing.TB, stores ...*fsm.Store) {
 	}
 }
 
-// explain logs the first keys that differ.
+// explain logs the first few database keys whose values differ between the two stores.
 func explain(t testing.TB, a, b *fsm.Store) {
 	t.Helper()
 	left := map[string]string{}

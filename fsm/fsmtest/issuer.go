@@ -22,8 +22,8 @@ func Binding(name, issuer, workload string) fsm.ClaimBinding {
 	}
 }
 
-// Federated returns a command that logs in with an assertion, through the named claim binding in
-// the store.
+// Federated returns a command that logs in with an assertion from an external identity provider.
+// The login uses the named claim binding, which is read from the store.
 func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) fsm.Command {
 	c, _ := store.ClaimBinding(binding)
 	i, _ := store.Issuer(c.Issuer)
@@ -47,7 +47,7 @@ func (r *Random) federation(who string) fsm.Command {
 		i := Issuer(issuer)
 		i.Once = r.rng.IntN(2) == 0
 		if r.rng.IntN(10) == 0 {
-			i.URL = "https://issuer0.example" // another's
+			i.URL = "https://issuer0.example" // may collide with another issuer's URL
 		}
 		return r.Command(who, "issuer.put", "issuer/"+issuer,
 			&fsm.IssuerPut{Issuer: i, RevokeTokens: r.rng.IntN(3) == 0})
@@ -62,7 +62,7 @@ func (r *Random) federation(who string) fsm.Command {
 	}
 	c := r.Federated(r.store, binding, r.newToken(), r.name("assertion", 10))
 	if strings.HasSuffix(c.Principal, "/") {
-		c.Principal = who // there is no such binding
+		c.Principal = who // Federated could not set the principal, because the binding does not exist
 	}
 	return c
 }

@@ -6,26 +6,26 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Operators returns a set of key holders' shares. Key holder i confirms the set with
-// OperatorCode(i).
-func Operators(deal string, threshold int, recipients ...string) fsm.OperatorSet {
-	s := fsm.OperatorSet{
+// KeyHolders returns a fake set of key shares, one for each recipient. The confirmation code of key
+// holder i is KeyHolderCode(i).
+func KeyHolders(deal string, threshold int, recipients ...string) fsm.KeyHolderSet {
+	s := fsm.KeyHolderSet{
 		Deal: []byte(deal), Key: []byte("key"), Recipients: recipients, Threshold: threshold, MAC: []byte("mac"),
 	}
 	for i := range recipients {
-		code := sha256.Sum256(OperatorCode(i + 1))
+		code := sha256.Sum256(KeyHolderCode(i + 1))
 		s.Files, s.Proofs = append(s.Files, []byte("file")), append(s.Proofs, code[:])
 	}
 	return s
 }
 
-// OperatorCode returns the confirmation code of key holder i.
-func OperatorCode(i int) []byte { return []byte{'c', 'o', 'd', 'e', byte(i)} }
+// KeyHolderCode returns the confirmation code of key holder i.
+func KeyHolderCode(i int) []byte { return []byte{'c', 'o', 'd', 'e', byte(i)} }
 
 // keys returns a random command for key rotation or backups.
 func (r *Random) keys(who, vault string) fsm.Command {
 	subject := []string{
-		fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults,
+		fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyKeyHolderShares, fsm.KeyCertificates, fsm.KeyVaults,
 		"vault/" + vault, "nothing",
 	}[r.rng.IntN(7)]
 	purpose := "vault/" + vault
@@ -48,19 +48,19 @@ func (r *Random) keys(who, vault string) fsm.Command {
 			Purpose: purpose, Generation: 1 + uint32(r.rng.IntN(int(newest)+1)),
 		})
 	case 5:
-		return r.Command(who, "keys.operators", "", &fsm.OperatorsPropose{
-			Set: Operators("deal", 1+r.rng.IntN(2), "age1a", "age1b", "age1c"),
+		return r.Command(who, "keys.holders", "", &fsm.KeyHoldersPropose{
+			Set: KeyHolders("deal", 1+r.rng.IntN(2), "age1a", "age1b", "age1c"),
 		})
 	case 6, 7:
-		body := fsm.OperatorsConfirm{Index: 1 + r.rng.IntN(3)}
-		body.Code = OperatorCode(body.Index)
+		body := fsm.KeyHoldersConfirm{Index: 1 + r.rng.IntN(3)}
+		body.Code = KeyHolderCode(body.Index)
 		if r.rng.IntN(3) == 0 {
-			body.Code = OperatorCode(1 + r.rng.IntN(3))
+			body.Code = KeyHolderCode(1 + r.rng.IntN(3))
 		}
-		return r.Command(who, "keys.operators", "", &body)
+		return r.Command(who, "keys.holders", "", &body)
 	case 8:
-		return r.Command(who, "keys.operators", "", &fsm.OperatorsCommit{
-			Deal: []byte("deal"), OperatorRoot: []byte("root"), MAC: []byte("mac"),
+		return r.Command(who, "keys.holders", "", &fsm.KeyHoldersCommit{
+			Deal: []byte("deal"), KeyHolderRoot: []byte("root"), MAC: []byte("mac"),
 		})
 	case 9:
 		switch r.rng.IntN(4) {
@@ -75,7 +75,7 @@ func (r *Random) keys(who, vault string) fsm.Command {
 				Records: uint64(r.rng.IntN(int(r.store.AuditSize()) + 2)), Index: r.store.Position().Index,
 			})
 		}
-		return r.Command(who, "keys.operators", "", &fsm.OperatorsAbort{Deal: []byte("deal")})
+		return r.Command(who, "keys.holders", "", &fsm.KeyHoldersAbort{Deal: []byte("deal")})
 	default:
 		body := fsm.KeyRewrap{Vault: vault, Generation: newest}
 		list, _ := r.store.StaleData(vault, newest, "", 1+r.rng.IntN(4))

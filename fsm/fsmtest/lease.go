@@ -21,7 +21,7 @@ func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	}})
 }
 
-// NewLease returns a lease with the fields that a proposer sets.
+// NewLease returns a lease as it would be proposed, without the fields that Apply sets.
 func (b *Builder) NewLease(role fsm.LeaseRole, id, principal string) fsm.Lease {
 	return fsm.Lease{
 		ID: LeaseID(id), Vault: role.Vault, Role: role.Name, Revision: role.Revision, Server: role.Server,
@@ -30,7 +30,7 @@ func (b *Builder) NewLease(role fsm.LeaseRole, id, principal string) fsm.Lease {
 	}
 }
 
-// Lease returns a LeaseCreate command from the lease's principal.
+// Lease returns a LeaseCreate command for l, with l.Principal as the caller.
 func (b *Builder) Lease(l fsm.Lease) fsm.Command {
 	return b.Command(l.Principal, "lease", l.Vault+"/"+l.Role, &fsm.LeaseCreate{Lease: l})
 }
@@ -49,14 +49,15 @@ func (b *Builder) Sweep(limit uint32) fsm.Command {
 	return c
 }
 
-// Outcomes returns a command that records the results of dropping leases' database users.
+// Outcomes returns a command that records whether the database users of revoked leases were dropped
+// successfully.
 func (b *Builder) Outcomes(list ...fsm.LeaseOutcome) fsm.Command {
 	c := b.Command("node/n1", "lease.drop", "", &fsm.LeaseOutcomes{Outcomes: list})
 	c.Request, c.Fingerprint = [16]byte{}, nil
 	return c
 }
 
-// lease returns a random lease command. It uses few roles, so that leases quickly reach every
+// lease returns a random lease command. It uses only two roles, so that leases quickly reach every
 // state.
 func (r *Random) lease(who, vault string) fsm.Command {
 	role := r.name("r", 2)
@@ -135,7 +136,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		for _, l := range pick(fsm.LeaseIrrevocable) {
 			ids = append(ids, l.ID)
 		}
-		return r.Command(who, "lease.dead", "",
+		return r.Command(who, "lease.failed", "",
 			[]fsm.Body{&fsm.LeaseRetry{IDs: ids}, &fsm.LeaseForget{IDs: ids}}[r.rng.IntN(2)])
 	}
 	return r.Sweep(uint32(r.rng.IntN(200)))

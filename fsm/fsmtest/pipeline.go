@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Pipeline returns a pipeline with one encryption key that the named workloads may run.
+// Pipeline returns a pipeline that has one encryption key and may be run by the named workloads.
 func Pipeline(vault, name string, workloads ...string) fsm.Pipeline {
 	p := fsm.Pipeline{
 		Vault: vault, Name: name, MAC: []byte("mac"),
@@ -34,26 +34,26 @@ func (r *Random) pipeline(who string) fsm.Command {
 	case 0:
 		return r.Command(who, "pipeline.delete", where, &fsm.PipelineDelete{Vault: vault, Name: name})
 	case 1, 2, 3:
-		body := fsm.SealedValueRevocation{
-			Vault: vault, Pipeline: name, Digest: HashOf(r.name("seal", 9)), By: who, MAC: []byte("mac"),
+		body := fsm.EncryptedVariableRevocation{
+			Vault: vault, Pipeline: name, Digest: HashOf(r.name("variable", 9)), By: who, MAC: []byte("mac"),
 		}
 		if r.rng.IntN(3) > 0 {
 			body.Expires = r.expires()
 		}
-		return r.Command(who, "pipeline.revoke-seal", where, &body)
+		return r.Command(who, "pipeline.revoke-encrypted", where, &body)
 	case 4, 5, 6:
 		body := fsm.Injection{Vault: vault, Pipeline: name}
 		for range r.rng.IntN(3) {
 			body.Refs = append(body.Refs, fsm.Ref{Vault: r.name("v", 3), Path: r.name("p", 5)})
 		}
 		for range r.rng.IntN(3) {
-			body.SealedValues = append(body.SealedValues, HashOf(r.name("seal", 9)))
+			body.EncryptedVariables = append(body.EncryptedVariables, HashOf(r.name("variable", 9)))
 		}
 		c := r.Command(who, "open", where, &body)
-		if len(body.SealedValues) < 2 {
+		if len(body.EncryptedVariables) < 2 {
 			c.Body = &fsm.Delivery{Injection: body, Lifetime: r.rng.Int64N(2) * 1000, Consumer: r.rng.IntN(4) == 0}
 		}
-		for len(c.Audits) < len(body.Refs)+len(body.SealedValues) {
+		for len(c.Audits) < len(body.Refs)+len(body.EncryptedVariables) {
 			c.Audits = append(c.Audits, c.Audits[0])
 		}
 		return c
@@ -69,7 +69,7 @@ func (r *Random) pipeline(who string) fsm.Command {
 			v.Reference = "hizo://" + vault + "/" + r.name("p", 5) + "#f"
 			next.Variables = append(next.Variables, v)
 		case 1:
-			v.SealedValue = HashOf(r.name("seal", 9))
+			v.Encrypted = HashOf(r.name("variable", 9))
 			next.Variables = append(next.Variables, v)
 		case 2:
 			next.Variables = append(next.Variables, v)

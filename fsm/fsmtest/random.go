@@ -32,13 +32,13 @@ func (r *Random) Entry() fsm.Entry {
 	case n < 80:
 		r.Time += int64(r.rng.IntN(240_000))
 	case n < 83:
-		r.Time -= int64(r.rng.IntN(10_000)) // a new leader whose clock is behind the previous leader's
+		r.Time -= int64(r.rng.IntN(10_000)) // simulates a new leader whose clock is behind
 	case n < 84:
 		r.Time += 6 * 60_000 // exceeds MaxClockStep, so Apply rejects the time
 	}
 	if c, ok := r.store.Cluster(); ok && c.Sealed && r.rng.IntN(10) == 0 {
 		return r.entry(r.Command("node/n1", "unseal", "cluster", &fsm.Unsealed{
-			Node: "n1", Method: "operators", Changed: c.Changed,
+			Node: "n1", Method: "key-holders", Changed: c.Changed,
 		}))
 	} else if !ok {
 		genesis := r.Genesis()
@@ -57,7 +57,8 @@ func (r *Random) Entry() fsm.Entry {
 		}
 	}
 	if r.rng.IntN(200) == 0 {
-		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000)) // a jump that expires short-lived objects
+		// jump far enough to expire short-lived objects
+		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000))
 		jump := r.Command("node/n1", "clock", "cluster", &fsm.ClockJump{
 			To: to, Readings: r.readings(to),
 		})
@@ -124,7 +125,7 @@ func (r *Random) expires() int64 { return r.Time + int64(r.rng.IntN(3_600_000)) 
 // one returns a random command, which sometimes has invalid fields.
 func (r *Random) one() fsm.Command {
 	if len(r.recent) > 0 && r.rng.IntN(10) == 0 {
-		c := r.recent[r.rng.IntN(len(r.recent))] // retry of a recent command
+		c := r.recent[r.rng.IntN(len(r.recent))] // simulates a retry of a recent command
 		if r.rng.IntN(4) == 0 {
 			c.Fingerprint = []byte("another")
 		}
@@ -132,7 +133,7 @@ func (r *Random) one() fsm.Command {
 	}
 	c := r.make()
 	switch r.rng.IntN(20) {
-	case 0: // add a read that is probably stale
+	case 0: // make the command depend on a version of a user that is probably outdated
 		c.Reads = append(c.Reads, fsm.Read{
 			Object: fsm.ObjUser(r.name("u", 4)), Index: uint64(r.rng.IntN(int(r.Index) + 1)),
 		})
@@ -246,7 +247,8 @@ func (r *Random) make() fsm.Command {
 	case 22:
 		body := fsm.RoleRevoke{Role: r.role(), Principal: r.principal()}
 		for _, b := range r.store.Bindings() {
-			if b.Role == fsm.RoleSecurityEngineer && r.rng.IntN(4) == 0 { // often the last SecurityEngineer
+			// often tries to revoke the role of the last SecurityEngineer
+			if b.Role == fsm.RoleSecurityEngineer && r.rng.IntN(4) == 0 {
 				body = fsm.RoleRevoke{Role: b.Role, Principal: b.Principal}
 			}
 		}
@@ -276,7 +278,7 @@ func (r *Random) make() fsm.Command {
 		}
 		return r.Command(who, "revoke", "", &fsm.TokenRevoke{Hash: HashOf(r.token())})
 	case 28:
-		// Older tokens have mostly expired or been revoked.
+		// Pick a recent token, because most older ones have expired or been revoked.
 		token := fmt.Sprintf("token-%d", max(r.tokens-r.rng.IntN(8), 0))
 		return r.Command(who, "renew", "", &fsm.TokenRenew{Hash: HashOf(token), Expires: r.expires()})
 	case 29:
@@ -290,8 +292,8 @@ func (r *Random) make() fsm.Command {
 		case 2:
 			return r.Command("anonymous", "access", "", &fsm.AccessApprove{
 				Approvals: []fsm.AccessApproval{
-					{Operator: 1, Code: enrollment.Hash, At: r.Time},
-				}, Enrollment: enrollment, Operators: []uint32{1, 2},
+					{KeyHolder: 1, Code: enrollment.Hash, At: r.Time},
+				}, Enrollment: enrollment, KeyHolders: []uint32{1, 2},
 			})
 		}
 		return r.Command(who, "enrolment", "", &fsm.EnrollmentPut{Enrollment: enrollment})
@@ -325,7 +327,7 @@ func (r *Random) make() fsm.Command {
 		}
 		c, _ := r.store.Cluster()
 		return r.Command(who, "unseal", "cluster", &fsm.Unsealed{
-			Node: r.name("n", 5), Method: []string{"quorum", "operators", "handover", "magic"}[r.rng.IntN(4)],
+			Node: r.name("n", 5), Method: []string{"quorum", "key-holders", "root-transfer", "magic"}[r.rng.IntN(4)],
 			Changed: c.Changed,
 		})
 	case 38:
@@ -405,7 +407,8 @@ func (r *Random) member(who string) fsm.Command {
 	case 11:
 		if r.rng.IntN(2) == 0 {
 			return r.Command("node/n1", "recover", "cluster", &fsm.Recovered{
-				ID: [16]byte{byte(1 + r.rng.IntN(9))}, Node: "n1", By: "alice", Reason: "fire", GivenUp: []string{node},
+				ID: [16]byte{byte(1 + r.rng.IntN(9))}, Node: "n1", By: "alice", Reason: "fire",
+				Abandoned: []string{node},
 			})
 		}
 		return r.Command("node/n1", "level", "cluster", &fsm.LevelRaise{
@@ -435,7 +438,7 @@ func (r *Random) member(who string) fsm.Command {
 	})
 }
 
-// readings returns a signed clock reading from the only voter.
+// readings returns a signed clock reading from node n1, the cluster's only Raft voter.
 func (r *Random) readings(at int64) []fsm.ClockReading {
 	return []fsm.ClockReading{Reading(r.store, "n1", at)}
 }
@@ -470,7 +473,7 @@ func (r *Random) deal() fsm.Command {
 		return r.Command("node/n1", "deal", "", &fsm.DealAbort{Number: number})
 	}
 	body := fsm.RootKeyRotate{
-		RootGeneration: c.RootGeneration + 1, RootID: []byte("id"), OperatorRoot: []byte("sealed"), MAC: []byte("mac"),
+		RootGeneration: c.RootGeneration + 1, RootID: []byte("id"), KeyHolderRoot: []byte("sealed"), MAC: []byte("mac"),
 	}
 	if d, ok := r.store.Deal(number); ok && d.RootGeneration == body.RootGeneration {
 		body.Deal, body.Provers = number, members

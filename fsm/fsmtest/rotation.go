@@ -2,8 +2,8 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// rotation returns a random rotation command from a user or the leader. Most commands are valid for
-// the current state of the rotation attempt.
+// rotation returns a random secret rotation command, as a user or the leader would send it. Most
+// commands are valid for the current state of the rotation attempt.
 func (r *Random) rotation(who string) fsm.Command {
 	all := r.store.Rotations()
 	if len(all) == 0 || r.rng.IntN(12) == 0 {
@@ -49,7 +49,7 @@ func (r *Random) rotation(who string) fsm.Command {
 		return fromLeader(&fsm.RotationFail{
 			Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, Message: "no route to the server",
 			RetryAt: r.Time + 1000,
-			GiveUp:  r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
+			Abandon: r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
 		})
 	case 1:
 		c := fromLeader(&fsm.RotationUse{
@@ -74,7 +74,7 @@ func (r *Random) rotation(who string) fsm.Command {
 		fsm.RotationStaged: {fsm.RotationApplied}, fsm.RotationApplied: {fsm.RotationVerified},
 		fsm.RotationVerified: {fsm.RotationPromoted},
 		fsm.RotationPromoted: {fsm.RotationRetiring}, fsm.RotationRetiring: {fsm.RotationRetired},
-		fsm.RotationGivingUp: {fsm.RotationGivenUp, fsm.RotationVerified, fsm.RotationDropped},
+		fsm.RotationAbandoning: {fsm.RotationAbandoned, fsm.RotationVerified, fsm.RotationDropped},
 	}[a.State]
 	return fromLeader(&fsm.RotationStep{
 		Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, To: to[r.rng.IntN(len(to))],

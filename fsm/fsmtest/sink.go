@@ -46,7 +46,7 @@ func (r *Random) sink(who string) fsm.Command {
 }
 
 // prune returns the next command needed to prune the audit log up to the given size. Pruning takes
-// four commands, which random choice would rarely produce in order.
+// four commands in a fixed order, which would rarely occur by chance.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {

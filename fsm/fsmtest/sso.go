@@ -6,8 +6,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SSOLogin returns a login through the store's SSO provider. If a link is given, the login also
-// binds the subject to the user. The ticket doubles as the token's name.
+// SSOLogin returns a command body that logs in through the store's SSO provider. If the `link`
+// argument is not nil, it is the hash of a one-time link, and the login also binds the SSO subject
+// to the user. The `ticket` argument is used both as the login ticket and as the new token.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
 	body := &fsm.SSOLogin{

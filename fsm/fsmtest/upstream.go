@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// upstream returns a random command that changes an upstream.
+// upstream returns a random command that creates, updates or deletes an fsm.Upstream.
 func (r *Random) upstream(who, vault string) fsm.Command {
 	bodies := []fsm.Body{
 		&fsm.Upstream{Vault: vault, Name: "api", Kind: "http", Secret: "key", By: who},

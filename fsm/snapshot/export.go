@@ -16,14 +16,15 @@ type Source struct {
 	Dir         string // directory of the checkpoint
 	Cluster     [16]byte
 	Index, Term uint64
-	Known       Checksums    // optional; may be nil
-	Pace        func() error // called before each file read; may block, and an error ends the stream; may be nil
-	Done        func()       // called when the stream is closed; may be nil
+	Known       Checksums // checksums that were already computed; may be nil
+	// optional throttle, called before each file read; may block, and an error aborts the stream
+	Pace func() error
+	Done func() // called when the stream is closed; may be nil
 }
 
-// NewStream returns the stream of a checkpoint that is not in a Store, and its size in bytes. It
-// returns the errors of the file system and of src.Pace. Reading fails with ErrDamaged if a file
-// does not match its checksum.
+// NewStream returns a snapshot stream, and its size in bytes, for a Pebble checkpoint that is not
+// managed by a Store. It returns the errors of the file system and of src.Pace. Reading fails with
+// ErrDamaged if a file does not match its checksum.
 func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
 	fs := &checkedFS{FS: src.FS, pace: src.Pace, files: map[string]File{}}
 	files, err := checksumFiles(fs, src.Dir, src.Known)
@@ -42,7 +43,7 @@ func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
 // checkedFS throttles reads, and verifies files against their known checksums.
 type checkedFS struct {
 	vfs.FS
-	pace  func() error    // optional; may be nil
+	pace  func() error    // throttles reads; may be nil
 	files map[string]File // expected files, by name
 }
 

@@ -26,10 +26,10 @@ import (
 
 var _ raft.SnapshotStore = (*Store)(nil)
 
-// Options configures a Store. Dir, FS, Logger and Cluster are required; fsm.Store.OpenSnapshots
-// supplies all but Dir.
+// Options configures a Store. Dir, FS, Logger and Cluster are required. Callers of
+// fsm.Store.OpenSnapshots need to set only Dir.
 type Options struct {
-	Dir    string // must be on the same file system as the state, because snapshots are hard links
+	Dir    string // must be on the same file system as the state database, whose files are hard-linked
 	FS     vfs.FS
 	Logger *slog.Logger
 	Keep   int // number of snapshots to retain; 0 means 2
@@ -46,7 +46,7 @@ type Options struct {
 //
 //	TERM-INDEX-N/meta    a Meta, with a checksum
 //	TERM-INDEX-N/db/     the files of a Pebble checkpoint
-//	TERM-INDEX-N.tmp/    an unfinished snapshot; removed at start
+//	TERM-INDEX-N.tmp/    an unfinished snapshot; removed at startup
 type Store struct {
 	cluster func() ([16]byte, bool)
 	fs      vfs.FS
@@ -69,9 +69,13 @@ type Meta struct {
 	Configuration      []byte
 	ConfigurationIndex uint64
 	Number             int
-	RestoreID          uint64 // restore ID of the source state; for a received snapshot, the ID after restoring it
-	// Database names the source database, whose table files are immutable. It is empty for a
-	// received snapshot.
+	// RestoreID is the fsm.Position.RestoreID of the state from which the snapshot was taken. For a
+	// snapshot received from another node, it is the ID that the state will have after restoring
+	// the snapshot.
+	RestoreID uint64
+	// Database names the database from which the snapshot was taken. Snapshots of the same database
+	// share sstables, so their checksums can be reused. It is empty for a snapshot received from
+	// another node.
 	Database string
 	Manifest Manifest
 }
@@ -83,9 +87,9 @@ const (
 	tmpSuffix  = ".tmp"
 )
 
-// Open opens the snapshots in opts.Dir, and removes unfinished ones. It returns the file
-// system's errors, and an error for a damaged snapshot, because skipping it could leave a gap
-// between the state and the log.
+// Open opens the snapshots in opts.Dir, and removes unfinished ones. It returns the file system's
+// errors. A damaged snapshot is also an error, because skipping it could leave a gap between the
+// state and the Raft log.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
 		cluster: opts.Cluster, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room,
@@ -140,8 +144,8 @@ func EncodeMeta(snap *Meta) []byte {
 	return append(data, sum[:]...)
 }
 
-// DecodeMeta decodes a result of EncodeMeta. It returns ErrDamaged for invalid data, and an
-// *fsm.UnknownFormatError for another format.
+// DecodeMeta decodes the output of EncodeMeta. It returns ErrDamaged for invalid data, and an
+// *fsm.UnknownFormatError for an unknown format version.
 func DecodeMeta(data []byte) (*Meta, error) {
 	if len(data) < sha256.Size {
 		return nil, fmt.Errorf("%w: it is too short", ErrDamaged)
@@ -172,8 +176,8 @@ func (s *Store) sort() {
 	})
 }
 
-// reap removes the snapshots beyond Options.Keep that have no readers. The caller must hold mu,
-// except during Open.
+// reap removes all but the newest Options.Keep snapshots. It skips snapshots that are being read.
+// The caller must hold mu, except during Open.
 func (s *Store) reap() {
 	kept := s.stored[:0]
 	for i, snap := range s.stored {
@@ -220,7 +224,7 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	return out, nil
 }
 
-// NewestMeta returns the newest snapshot, nil if there is none.
+// NewestMeta returns the metadata of the newest snapshot, or nil if there is no snapshot.
 func (s *Store) NewestMeta() *Meta {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,7 +234,7 @@ func (s *Store) NewestMeta() *Meta {
 	return s.stored[0]
 }
 
-// Newest returns index and term of the newest snapshot, zeros if there is none.
+// Newest returns the Raft index and term of the newest snapshot, or zeros if there is no snapshot.
 func (s *Store) Newest() (index, term uint64) {
 	if snap := s.NewestMeta(); snap != nil {
 		return snap.Index, snap.Term
@@ -264,9 +268,10 @@ func (s *Store) unpin(id string) {
 	s.reap()
 }
 
-// Create implements raft.SnapshotStore. For a local snapshot, Persist puts a Pebble checkpoint into
-// the sink. For a snapshot from another node, the sink unpacks and verifies the stream as it
-// arrives. Create returns an error unless version is 1, or if the directory cannot be created.
+// Create implements raft.SnapshotStore. For a local snapshot, the state machine's Persist method
+// puts a Pebble checkpoint into the returned sink. For a snapshot from another node, the sink
+// unpacks and verifies the stream as it arrives. Create returns an error if version is not 1, or if
+// the directory cannot be created.
 func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, _ raft.Transport,
 ) (raft.SnapshotSink, error) {
@@ -308,8 +313,8 @@ func (s *Store) Checksums(database string) Checksums {
 	}
 }
 
-// publish makes a complete snapshot visible: it writes the meta file, renames the directory, and
-// syncs the parent.
+// publish makes a complete snapshot visible. It writes the meta file, renames the temporary
+// directory, and syncs the parent directory.
 func (s *Store) publish(k *Sink) error {
 	if err := db.WriteFile(s.fs, k.tmp, metaFile, EncodeMeta(k.snap)); err != nil {
 		return err
@@ -322,7 +327,8 @@ func (s *Store) publish(k *Sink) error {
 	s.sort()
 	s.mu.Unlock()
 	if err := db.SyncDir(s.fs, s.dir); err != nil {
-		// The snapshot exists but might not survive a crash, so Raft must not truncate its log.
+		// The snapshot exists but might not survive a crash. Return the error, so that Raft does
+		// not truncate its log.
 		return err
 	}
 	s.mu.Lock()
@@ -331,8 +337,8 @@ func (s *Store) publish(k *Sink) error {
 	return nil
 }
 
-// Sink is a snapshot in progress. It implements raft.SnapshotSink. A received snapshot is passed to
-// Write, and a local one to CommitCheckpoint.
+// Sink is a snapshot that is being written. It implements raft.SnapshotSink. Use Write for a
+// snapshot received from another node, and CommitCheckpoint for a local snapshot.
 type Sink struct {
 	snaps *Store
 	snap  *Meta
@@ -340,7 +346,7 @@ type Sink struct {
 
 	pipe     *io.PipeWriter // feeds the goroutine that unpacks the stream
 	unpacked chan error
-	ready    bool // files and manifest are complete
+	ready    bool // true once the files and the manifest are complete
 	closed   bool
 	result   error
 }
@@ -354,8 +360,9 @@ func (k *Sink) Position() (index, term uint64) { return k.snap.Index, k.snap.Ter
 // CheckpointDir returns the path at which a local snapshot's Pebble checkpoint must be created.
 func (k *Sink) CheckpointDir() string { return k.snaps.fs.PathJoin(k.tmp, filesDir) }
 
-// CommitCheckpoint publishes the checkpoint in CheckpointDir and closes the sink. The restoreID and
-// database arguments identify the source state; see Meta. It returns the file system's errors.
+// CommitCheckpoint turns the Pebble checkpoint in CheckpointDir into a stored snapshot, and closes
+// the sink. The restoreID and database arguments are stored in the Meta fields of the same names.
+// It returns the file system's errors.
 func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database string) error {
 	files, err := checksumFiles(k.snaps.fs, k.CheckpointDir(), k.snaps.Checksums(database))
 	if err != nil {
@@ -367,8 +374,9 @@ func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database str
 	return k.Close()
 }
 
-// Write unpacks the next bytes of a received stream. It returns ErrOtherCluster, and the errors of
-// ReadHeader, Unpack and Options.Room, possibly on a later call or from Close.
+// Write unpacks the next bytes of a snapshot stream from another node. It can return
+// ErrOtherCluster, or an error from ReadHeader, Unpack or Options.Room. Unpacking runs in the
+// background, so an error may be returned only by a later Write or by Close.
 func (k *Sink) Write(p []byte) (int, error) {
 	if k.pipe == nil {
 		r, w := io.Pipe()
@@ -401,9 +409,9 @@ func (k *Sink) receive(r io.Reader) error {
 	return Unpack(r, k.snaps.fs, k.CheckpointDir(), &m)
 }
 
-// Close publishes the snapshot. It returns ErrDamaged if the snapshot is incomplete, and the errors
-// of Write and of the file system; the snapshot is then removed. Later calls return the same
-// result.
+// Close finishes the snapshot and adds it to the store. It returns ErrDamaged if the snapshot is
+// incomplete, or an error from Write or the file system. After an error, the snapshot is removed.
+// Later calls return the same result.
 func (k *Sink) Close() error {
 	if k.closed {
 		return k.result

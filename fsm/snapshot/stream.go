@@ -19,8 +19,8 @@ import (
 
 // The format of a snapshot stream is
 //
-//	"HIZOSNAP" ‖ format (1) ‖ index (8) ‖ term (8) ‖ length of manifest (4) ‖ SHA-256 of all before and the manifest ‖
-//	manifest ‖ the files, in the order of the manifest
+//	"HIZOSNAP" ‖ format (1) ‖ index (8) ‖ term (8) ‖ length of manifest (4) ‖
+//	SHA-256 of the preceding fields and the manifest ‖ manifest ‖ the files, in the order of the manifest
 //
 // The header has the index and term under which Raft currently stores the snapshot. The manifest
 // has the index and term at which the snapshot was taken. They differ after a backup is restored
@@ -91,16 +91,17 @@ func EncodeHeader(m *Manifest, index, term uint64) []byte {
 	return append(sum.Sum(b), body...)
 }
 
-// RestoreID returns the ID of the state that results from restoring the stream with this header. It
-// is a hash of the header, so the same stream always gives the same ID. It is never 0, which
-// denotes a state that was never restored.
+// RestoreID returns an ID for the state that results from restoring the snapshot stream with this
+// header. The ID is a hash of the header, so the same stream always gives the same ID. The result
+// is never 0, because 0 denotes a state that was never restored.
 func RestoreID(header []byte) uint64 {
 	sum := sha256.Sum256(header)
 	return max(binary.BigEndian.Uint64(sum[:]), 1)
 }
 
-// ReadHeader reads and verifies a result of EncodeHeader, whose manifest is at most 64 MiB. It
-// returns an *fsm.UnknownFormatError for another format, and ErrDamaged for any other failure.
+// ReadHeader reads and verifies a header written by EncodeHeader. The manifest may be at most 64
+// MiB. ReadHeader returns an *fsm.UnknownFormatError for an unknown format version, and ErrDamaged
+// for any other failure.
 func ReadHeader(r io.Reader) (m Manifest, index, term uint64, err error) {
 	var head [streamHeaderSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -169,8 +170,9 @@ func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	return db.SyncDir(fs, dir)
 }
 
-// linkTable hard-links an sstable if r reads a local snapshot, and reports whether it did. Sstables
-// are immutable, so the state can share them with the snapshot.
+// linkTable avoids copying an sstable when r reads a snapshot from the local disk. In that case it
+// creates a hard link at path and returns true. Sstables are immutable, so the restored database
+// can share them with the snapshot.
 func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	if w, ok := r.(raft.ReadCloserWrapper); ok {
 		r = w.WrappedReadCloser()
@@ -185,7 +187,8 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f File) error {
 	if err != nil {
 		return err
 	}
-	// Sync incrementally: one large sync would stall the Raft log's syncs.
+	// Sync the file after each MiB. One large fsync at the end would delay the Raft log's own fsync
+	// calls.
 	out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	if err = copyChecked(out, r, f); err == nil {
 		err = out.Sync()
@@ -209,12 +212,12 @@ func copyChecked(out io.Writer, r io.Reader, f File) error {
 	return err
 }
 
-// Checksums returns the SHA-256 of a file with the given name and size in bytes, or nil if it is
-// not known.
+// Checksums is a function that looks up the SHA-256 of a file, given its name and its size in
+// bytes. It returns nil if the checksum is not known.
 type Checksums func(name string, size int64) []byte
 
-// checksumFiles lists the files in dir with their checksums. It reads a file only if the known
-// function, which may be nil, has no checksum for it.
+// checksumFiles lists the files in dir with their checksums. To avoid reading a file, it first
+// tries to get the checksum from the `known` function, which may be nil.
 func checksumFiles(fs vfs.FS, dir string, known Checksums) ([]File, error) {
 	names, err := fs.List(dir)
 	if err != nil {

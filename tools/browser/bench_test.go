@@ -118,8 +118,8 @@ func BenchmarkPage(b *testing.B) {
 		*browsers, before))
 }
 
-// benchSession logs a new user in with a login link. A password login would leave freed Argon2
-// memory in the process, which would hide the memory that the pages use.
+// benchSession logs a new user in with a login link. It avoids a password login, because the
+// process would keep the freed Argon2 memory, and that would hide how much memory the pages use.
 func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	c.Hizo(b, "user", "create", user, "--no-password")
 	for _, role := range allRoles {

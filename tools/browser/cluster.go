@@ -1,7 +1,8 @@
-// Package browser tests the web UI in Chromium, against real clusters of three processes.
+// Package browser tests the web UI in Chromium, against real three-node clusters.
 //
 // It imports no Hizo package. It builds hizo and hizod, starts `hizod dev`, and sets up all test
-// data through the CLI. HIZO_BIN may name a directory with prebuilt binaries.
+// data through the CLI. To use prebuilt binaries, set the HIZO_BIN environment variable to their
+// directory.
 package browser
 
 import (
@@ -28,14 +29,15 @@ import (
 
 var full = flag.Bool("full", false, "also run the long tests")
 
-// Full skips a test unless -full is given, as `make e2e SUITE=web` does.
+// Full skips a long test unless the -full flag is set. `make e2e SUITE=web` sets the flag.
 func Full(t testing.TB) {
 	if !*full {
 		t.Skip("a long test: make e2e SUITE=web")
 	}
 }
 
-// waitTimeout limits each wait. It is far above the usual times, because the machine may be busy.
+// waitTimeout limits how long a test waits for a condition. It is generous, because the machine may
+// be busy.
 const waitTimeout = 30 * time.Second
 
 var (
@@ -79,7 +81,7 @@ func retry(limit time.Duration, try func() error) error {
 	}
 }
 
-// programs returns the directory of hizo and hizod.
+// programs returns the directory with the hizo and hizod binaries, building them if necessary.
 var programs = sync.OnceValues(func() (string, error) {
 	if dir := os.Getenv("HIZO_BIN"); dir != "" {
 		return filepath.Abs(dir)
@@ -135,7 +137,7 @@ func Shared(t testing.TB) *Cluster {
 	return c
 }
 
-// Start returns a cluster for this test alone.
+// Start starts a dedicated cluster, which is stopped when the test ends.
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	c := &Cluster{}
@@ -216,21 +218,21 @@ func (c *Cluster) hizod(log string, args ...string) (pid int, err error) {
 
 func (c *Cluster) stop() {
 	for _, cmd := range c.started {
-		_ = cmd.Process.Kill() // the nodes exit together with `hizod dev`
+		_ = cmd.Process.Kill() // killing `hizod dev` also stops its nodes
 		_ = cmd.Wait()
 	}
 }
 
-// Command prepares a command of hizo for the user admin, who has all roles. The process is killed
-// when the test ends.
+// Command returns a hizo command that runs as the user "admin", who has all roles. The process is
+// killed when the test ends.
 func (c *Cluster) Command(t testing.TB, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), filepath.Join(c.bin, "hizo"), args...)
 	cmd.Env, cmd.SysProcAttr = append(cmd.Env, c.env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd
 }
 
-// Try runs hizo as admin, and returns its standard output. On failure, the error includes the
-// standard error.
+// Try runs the hizo CLI as the user "admin", and returns its standard output. If the command fails,
+// the returned error includes its stderr output.
 func (c *Cluster) Try(stdin string, args ...string) (string, error) {
 	var said strings.Builder
 	cmd := exec.Command(filepath.Join(c.bin, "hizo"), args...)
@@ -256,7 +258,8 @@ func (c *Cluster) Hizo(t testing.TB, args ...string) string {
 	return c.HizoIn(t, "", args...)
 }
 
-// Call invokes a method such as "ClusterService/Status" through one node's JSON API, as admin.
+// Call invokes a method such as "ClusterService/Status" through one node's JSON API, as the user
+// "admin".
 func (c *Cluster) Call(node, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -317,7 +320,7 @@ func (c *Cluster) KillLeader(t testing.TB) string {
 	return name
 }
 
-// Kill sends SIGKILL to a node. In the shared cluster, the node starts again when the test ends.
+// Kill sends SIGKILL to a node. A node of the shared cluster is restarted when the test ends.
 func (c *Cluster) Kill(t testing.TB, name string) {
 	t.Helper()
 	n := c.nodes[name]

@@ -24,15 +24,15 @@ func TestFindAName(t *testing.T) {
 
 func TestARowArrivesAndNothingMoves(t *testing.T) {
 	c := Shared(t)
-	p, refused := c.As(t, "Auditor"), c.As(t)
+	p, rejected := c.As(t, "Auditor"), c.As(t)
 	p.CDP("Emulation.setLocaleOverride", object{"locale": "de-DE"}, nil)
 	p.CDP("Emulation.setTimezoneOverride", object{"timezoneId": "Asia/Tokyo"}, nil)
 	p.Go("/")
 	p.Until(streamIsOpen)
 	const positions = `JSON.stringify([...document.querySelectorAll(".card, .commands")].map(e => e.getBoundingClientRect()))`
 	before := p.read(positions)
-	refused.Eval(`Promise.all(Array.from({length: 10}, () => fetch("/secret?name=ml/db", {headers: {Accept: "application/json"}})))`, nil)
-	p.Wait("Refusals of user/" + refused.User)
+	rejected.Eval(`Promise.all(Array.from({length: 10}, () => fetch("/secret?name=ml/db", {headers: {Accept: "application/json"}})))`, nil)
+	p.Wait("Denials of user/" + rejected.User)
 	if after := p.read(positions); after != before {
 		t.Errorf("the layout was %s, and is %s", before, after)
 	}

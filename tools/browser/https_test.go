@@ -16,8 +16,9 @@ import (
 )
 
 // turnOnHTTPS gives each node in turn a certificate, as docs/web.md describes, and returns a TLS
-// configuration that trusts the certificates. The load balancer of `hizod dev` exits with the last
-// original node, so the web UI is then reached at n1's address.
+// configuration that trusts the certificates. Afterward the web UI is reached at n1's address,
+// because the load balancer of `hizod dev` exits once all of its original node processes have been
+// replaced.
 func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)

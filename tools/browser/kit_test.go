@@ -14,7 +14,8 @@ type noted struct {
 
 func (n noted) Errorf(format string, args ...any) { fmt.Fprintf(n.text, format+"\n", args...) }
 
-// The Page helpers must report real faults, because all other tests pass when they report none.
+// This test checks that the Page helpers detect real faults. If they missed faults, all other
+// browser tests would pass regardless.
 func TestTheKitNoticesFaults(t *testing.T) {
 	var said strings.Builder
 	t.Run("faults", func(t *testing.T) {

@@ -94,7 +94,7 @@ type evidence struct {
 	Signers    map[string][]byte `json:"signers"`
 }
 
-func TestCheckerRefusesTamperedProofs(t *testing.T) {
+func TestCheckerRejectsTamperedProofs(t *testing.T) {
 	c := Shared(t)
 	state, err := os.ReadFile(auditorState(t, c))
 	must(t, err)

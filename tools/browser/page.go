@@ -33,8 +33,9 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		chromedp.Flag("process-per-site", true),
 		chromedp.ModifyCmdFunc(func(cmd *exec.Cmd) {
 			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-			// As root, Chromium raises its own priority. On a busy machine, leaders then miss their
-			// heartbeats.
+			// Drop CAP_SYS_NICE, which lets Chromium raise its own priority when run as root. On a
+			// busy machine, Chromium would otherwise starve the Hizo nodes of CPU time, and the
+			// Raft leader would miss its heartbeats.
 			if drop := exec.Command("setpriv", "--bounding-set", "-sys_nice", "true"); drop.Run() == nil {
 				cmd.Path, cmd.Args = drop.Path, append(drop.Args[:3], cmd.Args...)
 			}
@@ -52,7 +53,7 @@ type object = map[string]any
 // fail the test; that includes Content Security Policy violations.
 type Page struct {
 	User          string // logged-in user; set only by Cluster.As
-	Authenticator string // id of the tab's virtual authenticator
+	Authenticator string // ID of the tab's virtual WebAuthn authenticator
 
 	t       testing.TB
 	c       *Cluster
@@ -64,7 +65,7 @@ type Page struct {
 	errors, allowed []string
 }
 
-// Page opens an empty tab with cookies of its own.
+// Page opens an empty tab that shares no cookies with other tabs.
 func (c *Cluster) Page(t testing.TB) *Page {
 	t.Helper()
 	ctx, err := chromium()
@@ -72,7 +73,7 @@ func (c *Cluster) Page(t testing.TB) *Page {
 	return c.open(ctx, t, chromedp.WithNewBrowserContext())
 }
 
-// Tab opens an empty tab with the same cookies, and without passkeys.
+// Tab opens an empty tab that shares p's cookies, but not its passkeys.
 func (p *Page) Tab() *Page {
 	p.t.Helper()
 	return p.c.open(p.ctx, p.t)
@@ -95,7 +96,7 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 		}
 	})
 	t.Cleanup(func() {
-		_ = p.eval("0", nil) // earlier console messages arrive before the result
+		_ = p.eval("0", nil) // a round trip ensures that all earlier console messages have arrived
 		end()
 		reading.Wait()
 		for _, text := range p.errors {
@@ -138,7 +139,7 @@ func (p *Page) call(method string, params, out any) error {
 	return json.Unmarshal(response, &out)
 }
 
-// CDP sends a command of the Chrome DevTools Protocol. params and out may be nil.
+// CDP sends a Chrome DevTools Protocol command. The `params` and `out` arguments may be nil.
 func (p *Page) CDP(method string, params, out any) {
 	p.t.Helper()
 	must(p.t, p.call(method, params, out))
@@ -162,8 +163,8 @@ func (p *Page) eval(js string, out any) error {
 	return json.Unmarshal(got.Result.Value, &out)
 }
 
-// Eval evaluates JavaScript, waits if that gives a promise, and stores the value in out, which may
-// be nil.
+// Eval evaluates JavaScript and stores the result in the `out` argument, which may be nil. If the
+// result is a promise, Eval waits for its value.
 func (p *Page) Eval(js string, out any) {
 	p.t.Helper()
 	must(p.t, p.eval(js, out))
@@ -197,13 +198,13 @@ func jsString(text string) string {
 	return string(b)
 }
 
-// Wait waits until the page shows a text.
+// Wait waits until the page shows the given text.
 func (p *Page) Wait(text string) {
 	p.t.Helper()
 	p.Until("document.body.innerText.includes(" + jsString(text) + ")")
 }
 
-// WaitGone waits until the page does not show a text.
+// WaitGone waits until the page no longer shows the given text.
 func (p *Page) WaitGone(text string) {
 	p.t.Helper()
 	p.Until("!document.body.innerText.includes(" + jsString(text) + ")")
@@ -224,7 +225,8 @@ func (p *Page) HTML() string { return p.read("document.documentElement.outerHTML
 // URL returns the tab's current URL.
 func (p *Page) URL() string { return p.read("location.href") }
 
-// waitForLoad waits for the navigation that the last input has triggered, if any.
+// waitForLoad waits for the page load, if any, that the last click, key press or navigation
+// started.
 func (p *Page) waitForLoad() {
 	p.t.Helper()
 	p.await(func() error {
@@ -235,7 +237,7 @@ func (p *Page) waitForLoad() {
 	})
 }
 
-// Go loads a URL, or a path of the cluster's web UI.
+// Go navigates to a URL. A URL that starts with a slash is relative to the cluster's web UI.
 func (p *Page) Go(to string) {
 	p.t.Helper()
 	if strings.HasPrefix(to, "/") {
@@ -268,8 +270,8 @@ func locate(kinds, name string) string {
 	return fmt.Sprintf("(%s)(%q, %s)", locateJS, kinds, jsString(name))
 }
 
-// Click clicks with the mouse on a link, button, summary or label, by its text or by
-// "css=SELECTOR". It waits for the element.
+// Click waits for a link, button, summary or label element, and clicks it with the mouse. The name
+// is the element's text, or "css=SELECTOR".
 func (p *Page) Click(name string) {
 	p.t.Helper()
 	var at struct{ X, Y float64 }
@@ -291,8 +293,8 @@ func (p *Page) Click(name string) {
 	p.waitForLoad()
 }
 
-// AtMostClicks fails the test if the number of clicks since the login or the previous call exceeds
-// the given limit.
+// AtMostClicks fails the test if there were more clicks than the given limit. Clicks are counted
+// since the login, or since the previous call of AtMostClicks.
 func (p *Page) AtMostClicks(most int) {
 	p.t.Helper()
 	if p.clicks > most {
@@ -301,8 +303,8 @@ func (p *Page) AtMostClicks(most int) {
 	p.clicks = 0
 }
 
-// Type replaces the text of a field, or picks the option of a list. It finds the field by its
-// label, its name or "css=SELECTOR".
+// Type replaces the text of an input field, or selects an option in a drop-down list. It finds the
+// field by its label, its name or "css=SELECTOR".
 func (p *Page) Type(name, text string) {
 	p.t.Helper()
 	var list bool
@@ -329,7 +331,7 @@ func (p *Page) Upload(name, file string) {
 	p.CDP("DOM.setFileInputFiles", object{"objectId": got.Result.ObjectID, "files": []string{file}}, nil)
 }
 
-// Press presses "Enter", "Tab" or "Escape", or types any other text.
+// Press presses the key "Enter", "Tab" or "Escape". Any other string is typed as text.
 func (p *Page) Press(key string) {
 	p.t.Helper()
 	if named, ok := map[string]string{"Enter": kb.Enter, "Tab": kb.Tab, "Escape": kb.Escape}[key]; ok {

@@ -16,8 +16,8 @@ type person struct {
 	Credentials, Cookies []object
 }
 
-// As opens the home page as a user who has exactly these roles and a passkey. Tests that name the
-// same roles share the user and the session, so they must not disable the user.
+// As opens the home page, logged in as a user who has a passkey and exactly the given roles. Tests
+// that request the same roles share the user and the session, so they must not disable the user.
 func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	t.Helper()
 	c.mu.Lock()
@@ -52,7 +52,7 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	return p
 }
 
-// Login logs in on the login page.
+// Login logs in through the login form, and waits for the home page.
 func (p *Page) Login(user, password string) {
 	p.t.Helper()
 	p.Go("/login")
@@ -62,7 +62,7 @@ func (p *Page) Login(user, password string) {
 	p.Until(`location.pathname == "/"`)
 }
 
-// enroll registers a passkey for the user, through an enrollment link that admin creates.
+// enroll registers a passkey for the user, through a one-time link created by the user "admin".
 func (p *Page) enroll(user string) {
 	p.t.Helper()
 	p.Go("/link#" + p.c.linkCode(p.t, user))

@@ -21,10 +21,10 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	p.Wait("The next run gets all its variables")
 	waitIn(p, "#variables", "PGPASSWORD\tgets it\tsecret\thizo://ranking/db#password\t2")
 	waitIn(p, "#runs", "workload/ranking")
-	waitIn(p, "#refusals", "hizo://ranking/db#username\nthe pipeline does not have this")
+	waitIn(p, "#denials", "hizo://ranking/db#username\nthe pipeline does not have this")
 	p.Click("Link for a SecurityEngineer")
 	p.AtMostClicks(4)
-	grant("#refusals")
+	grant("#denials")
 	j.gets("USERNAME", "trainer")
 
 	findFromNow(p, j.pipeline)
@@ -33,15 +33,15 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	grant("#declare")
 	key := t.TempDir() + "/pipeline.pub"
 	j.Hizo(t, "pipeline", "key", j.pipeline, "-o", key)
-	sealed := j.HizoIn(t, "tracking-key", "pipeline", "encrypt", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY",
+	encrypted := j.HizoIn(t, "tracking-key", "pipeline", "encrypt", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY",
 		"--key", key, "--expires", "6d")
-	sendForm(p, "#declare", "sealed", strings.TrimSpace(sealed))
+	sendForm(p, "#declare", "encrypted", strings.TrimSpace(encrypted))
 	p.Wait("it ends in 6 days")
 	p.AtMostClicks(4)
 	j.gets("WANDB_API_KEY", "tracking-key")
 
 	j.Hizo(t, "pipeline", "env", "set", j.pipeline, "PGHOST=hizo://ranking/db#host")
-	p.Wait("The next run will be refused")
+	p.Wait("The next run will be denied")
 	p.Wait("version 2 has no field host")
 	if out, err := j.Try("", "pipeline", "check", j.pipeline); err == nil ||
 		!strings.Contains(out, "version 2 has no field host") {

@@ -122,7 +122,7 @@ func TestPictures(t *testing.T) {
 	screens := scene{
 		"ml", "feature-db", "train", "The nightly run can't log in", "refs/heads/main", "nightly-4711",
 	}.stage(t, c)
-	c.Hizo(t, "pipeline", "env", "set", "ml/train", "WANDB_API_KEY=sealed", "PGUSER=hizo://ml/feature-db#username")
+	c.Hizo(t, "pipeline", "env", "set", "ml/train", "WANDB_API_KEY=encrypted", "PGUSER=hizo://ml/feature-db#username")
 	for _, s := range screens[:8] {
 		p := p
 		if s.name == "login" {

@@ -12,7 +12,7 @@ import (
 
 var pictures = flag.Bool("pictures", false, "write the screenshots of docs/web")
 
-// SetViewport sets the width of the tab in pixels, and the color scheme "light" or "dark".
+// SetViewport sets the tab's width in pixels, and its color scheme, which is "light" or "dark".
 func (p *Page) SetViewport(width int, scheme string) {
 	p.t.Helper()
 	p.CDP("Emulation.setDeviceMetricsOverride", object{
@@ -24,8 +24,9 @@ func (p *Page) SetViewport(width int, scheme string) {
 	}, nil)
 }
 
-// Screenshot takes screenshots at two widths in both color schemes. With -pictures it writes them
-// to docs/web, and if SHOTS is set, as PNG to that directory.
+// Screenshot takes screenshots at two widths in both color schemes. With the -pictures flag, it
+// writes them to docs/web. If the SHOTS environment variable names a directory, it writes them
+// there as PNG files.
 func (p *Page) Screenshot(name string) {
 	p.t.Helper()
 	dirs := map[string]string{}
@@ -57,14 +58,14 @@ func (p *Page) Screenshot(name string) {
 	}
 }
 
-// The release of axe-core, and the SHA-256 of its axe.min.js.
+// The pinned version of the accessibility checker axe-core, and the SHA-256 of its axe.min.js.
 const (
 	axeVersion = "4.14.1"
 	axeSHA256  = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
 )
 
-// axeSource downloads axe-core once and returns its script. The package is not installed, and its
-// code runs only in the browser.
+// axeSource downloads axe-core once and returns its JavaScript source. The npm package is not
+// installed, so its code runs only in the browser.
 var axeSource = sync.OnceValues(func() (string, error) {
 	const dir = "../../build/tools"
 	archive := filepath.Join(dir, "axe-core-"+axeVersion+".tgz")

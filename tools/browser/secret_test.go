@@ -141,7 +141,7 @@ func TestFailedRotationIsSeenLive(t *testing.T) {
 	p.Wait("Tries: 2")
 }
 
-func TestAccessIsShownTriedAndEnded(t *testing.T) {
+func TestAccessIsShownTestedAndRevoked(t *testing.T) {
 	j := newProject(t, "vision")
 	j.Hizo(t, "workload", "create", "notebook")
 	j.Hizo(t, "user", "create", "leaver", "--no-password")

@@ -30,7 +30,8 @@ import (
 type provider struct {
 	*storage.Storage
 	url string
-	// user to log in without a login form, which the example server can't do itself
+	// remembers holds the user who is logged in without a login form. The example server itself has
+	// no such feature.
 	remembers atomic.Pointer[string]
 	withholds atomic.Bool // whether to display the callback URL instead of redirecting to it
 	redeemed  atomic.Int64
@@ -201,7 +202,7 @@ func TestSingleSignOn(t *testing.T) {
 
 	t.Log("the provider's error is not shown")
 	p.Go("/sso/callback?error=canary&error_description=%3Cb%3Ecanary&state=" + callbacks[1].Query().Get("state"))
-	if p.Wait("the identity provider has refused the login"); strings.Contains(p.HTML(), "canary") {
+	if p.Wait("the identity provider has rejected the login"); strings.Contains(p.HTML(), "canary") {
 		t.Error("the page has text of its address")
 	}
 
@@ -219,7 +220,7 @@ func TestSingleSignOn(t *testing.T) {
 		t.Errorf("%d codes were redeemed, want 1", idp.redeemed.Load())
 	}
 
-	t.Log("unbinding ends the session and refuses the next login")
+	t.Log("unbinding ends the session and rejects the next login")
 	if list := c.Hizo(t, "auth", "sso", "list"); !regexp.MustCompile(`sso-erin\s+\S+\s+erin`).MatchString(list) {
 		t.Errorf("sso list says:\n%s", list)
 	}

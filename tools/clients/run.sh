@@ -28,7 +28,7 @@ for client in "$@"; do
     consul_template) GOBIN=$out/bin "${GO:-go}" install github.com/hashicorp/consul-template@v0.41.1 ;;
     vault | migration)
       [[ $(vault version 2>/dev/null) == "Vault v2.0.1"* ]] || micromamba create --quiet -y -p "$out/vault" -c conda-forge vault=2.0.1 ;;
-    *) echo "there is no test of $client: see tools/clients/README.md" >&2 && exit 2 ;;
+    *) echo "no test for $client: see tools/clients/README.md" >&2 && exit 2 ;;
   esac
   tests+=("test_$client")
 done

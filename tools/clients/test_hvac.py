@@ -114,7 +114,7 @@ class AtServer(unittest.TestCase):
         kv.create_or_update_secret("d", VALUE)
         self.assertEqual(read(kv, "d")["data"], VALUE)
 
-    def test_what_is_not_supported_is_refused(self):
+    def test_what_is_not_supported_is_rejected(self):
         self.assertRaisesRegex(InvalidRequest, "cas_required", self.kv.update_metadata, "d", cas_required=True)
         self.assertRaises(InvalidRequest, self.engineer.read, "ml/data/db/main", wrap_ttl="1m")
         self.assertRaises(InvalidRequest, self.engineer.sys.wrap, {"a": "b"})
@@ -185,7 +185,7 @@ class AtAgent(unittest.TestCase):
         hizo("policy put open @policy")
         self.assertRaises(Forbidden, read, self.kv, "a", vault="open")
 
-    def test_browsers_are_refused(self):
+    def test_browsers_are_rejected(self):
         self.assertEqual(requests.get(self.URL, headers=self.HEADER).status_code, 200)
         for header in {"X-Vault-Request": None}, {"Host": "localhost.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "none"}, {"X-Forwarded-For": "192.0.2.1"}:
             self.assertEqual(requests.get(self.URL, headers=self.HEADER | header).status_code, 403, header)
@@ -203,7 +203,7 @@ class AtAgent(unittest.TestCase):
         self.assertEqual(send(b"Content-Length: 4\r\nTransfer-Encoding: chunked", b"0\r\n\r\n" + second).count(b"HTTP/1.1"), 1)
 
     @unittest.skipUnless(os.getuid() == 0, "needs root")
-    def test_other_users_are_refused(self):
+    def test_other_users_are_rejected(self):
         def ask(uid, url):
             os.seteuid(uid)
             with socket.socket() as s:

@@ -3,9 +3,9 @@
 //	collector KIND SETTINGS FILE
 //
 // SETTINGS is the receiver's section of a collector configuration, as JSON. The command appends the
-// body of each log record to FILE as a line, before the receiver responds. The collector's service
-// and exporters are left out, because they take minutes to compile and a sender never talks to
-// them.
+// body of each log record to FILE as one line, before the receiver responds to the sender. It does
+// not use the collector's service and exporter packages, because they take minutes to compile and
+// the tests need only the receiver.
 package main
 
 import (
@@ -47,8 +47,9 @@ func main() {
 	check(json.Unmarshal([]byte(os.Args[2]), &settings))
 	config := factory.CreateDefaultConfig()
 	if c, ok := config.(*webhookeventreceiver.Config); ok {
-		// This receiver is older than the HTTP library that it is built with here. In that
-		// combination only the HTTP server settings are decoded, so set the others directly.
+		// The webhook receiver is built here against a newer version of its HTTP library than it
+		// expects. Because of that mismatch, Unmarshal decodes only the HTTP server settings. Set
+		// the other settings directly.
 		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
 	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))
@@ -72,7 +73,8 @@ func main() {
 	select {}
 }
 
-// lines returns "TIME BODY" for each record, with the time as the receiver parsed it.
+// lines formats each log record as a line "TIME BODY". TIME is the timestamp as the receiver parsed
+// it.
 func lines(logs plog.Logs) (out []byte) {
 	for _, resource := range logs.ResourceLogs().All() {
 		for _, scope := range resource.ScopeLogs().All() {

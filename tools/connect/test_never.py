@@ -269,7 +269,7 @@ class TestAPasswordThatTheJobSetsWorks:
         assert user_at(postgres.url(role, "known")) == role
         assert [line for line in report.splitlines() if "warning" in line and "password" in line], report
         with Run(pipeline(cluster, URL=upstream)) as job:
-            with pytest.raises(psycopg.OperationalError, match="refuses the broker's login") as locked_out:
+            with pytest.raises(psycopg.OperationalError, match="rejects the broker's login") as locked_out:
                 user_at(job["URL"])
             assert not holds(f"{report} {locked_out.value} {job.err.read_text()}".encode(), password)
 
@@ -277,6 +277,6 @@ class TestAPasswordThatTheJobSetsWorks:
         own = Certificate(cluster.dir, postgres.brokers_ca)
         role, _ = postgres.account("IN ROLE certified", client_cert=own.pem.read_text(), client_key=own.key.read_text())
         assert "warning" not in self.attack(cluster, postgres.upstream(role))
-        for sslmode, refusal in ("verify-full", "valid client certificate"), ("disable", "rejects connection"):
-            with pytest.raises(psycopg.OperationalError, match=refusal):
+        for sslmode, rejection in ("verify-full", "valid client certificate"), ("disable", "rejects connection"):
+            with pytest.raises(psycopg.OperationalError, match=rejection):
                 user_at(postgres.url(role, "known", sslmode))

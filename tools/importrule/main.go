@@ -3,9 +3,9 @@
 //
 //	importrule ROOT
 //
-// It reads all Go files below ROOT, with any build tags, except in nested modules, testdata and
-// hidden directories. It prints each violation, and exits with 1 if there is one or if ROOT has no
-// Go file.
+// It reads all Go files below ROOT, regardless of build tags. It skips nested modules, testdata and
+// hidden directories. It prints each violation, and exits with status 1 if there are violations or
+// ROOT has no Go files.
 package main
 
 import (
@@ -43,7 +43,8 @@ func main() {
 	fmt.Printf("importrule: %d files, no violation\n", files)
 }
 
-// check returns one line per violation below root and the number of files it read.
+// check checks the Go files below root. It returns one message per violation, and the number of
+// files that it read.
 func check(root string) (violations []string, files int, err error) {
 	sizes, imports := map[string]size{}, map[string][]string{}
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {

@@ -20,28 +20,29 @@ const direction = "cmd, chaos → api → cluster → fsm, transport → crypto"
 // independent lists the directories whose child packages must not import each other.
 var independent = []string{"api/service", "cmd/hizo/internal/command"}
 
-// restricted maps an import path, with everything below it, to the directories that may import it.
-// Tests may import the packages of this module anywhere.
+// restricted maps an import path to the only directories that may import that package or its
+// subpackages. For packages of this module, the restriction does not apply to test files.
 var restricted = map[string][]string{
-	// These imports need cgo, and the client is built without cgo.
+	// These imports need cgo, and the hizo CLI is built without cgo.
 	"C":                               {"crypto/seal/pkcs11"},
 	"github.com/ThalesGroup/crypto11": {"crypto/seal/pkcs11"},
 	"github.com/miekg/pkcs11":         {"crypto/seal/pkcs11", "crypto/seal/softhsm"},
 	module + "/crypto/seal/pkcs11":    {"crypto/seal/pkcs11", "cmd/hizod", "chaos"},
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
 
-	// This dependency would increase the size of the client binary.
+	// This dependency would increase the size of the hizo CLI binary.
 	"go.opentelemetry.io": {"api/observe", "cluster/sink"},
 }
 
-// client is the package that must not link serverOnly, directly or through other packages.
+// The CLI package (client) must not import the server-only packages (serverOnly), either directly
+// or indirectly.
 const (
 	client     = "cmd/hizo"
 	serverOnly = "github.com/prometheus"
 )
 
-// linkViolations returns one line for each package that the client links and that imports
-// serverOnly. imports holds the non-test imports of each directory.
+// linkViolations returns one message for each package that is linked into the hizo CLI and imports
+// a package under serverOnly. The `imports` argument holds the non-test imports of each directory.
 func linkViolations(imports map[string][]string) (violations []string) {
 	linked := []string{client}
 	for i := 0; i < len(linked); i++ {
@@ -67,7 +68,7 @@ func isTestKit(dir string) bool {
 	return strings.HasSuffix(name, "test") && name != "attest" || name == "testenv" || name == "golden"
 }
 
-// child returns the element of p that follows dir, or "" if p is not below dir.
+// child returns the first path element of p after dir, or "" if p is not below dir.
 func child(p, dir string) string {
 	rest, ok := strings.CutPrefix(p, dir+"/")
 	if !ok {
@@ -97,7 +98,7 @@ func violation(dir string, test bool, imported string) string {
 		return "the top-level directories are " + direction
 	case from == "fsm" && to == "crypto" && target != "crypto/identity" && !isTestKit(target):
 		return "the state machine never sees keys or plaintext"
-	case test && to == "chaos": // simulation tests use the chaos checkers
+	case test && to == "chaos": // simulation tests may import the invariant checkers from the chaos directory
 		return ""
 	case from != to && ranks[from] <= ranks[to]:
 		return "imports go one way: " + direction
@@ -112,20 +113,21 @@ func violation(dir string, test bool, imported string) string {
 	return ""
 }
 
-// Limits of a package's hand-written source, without tests.
+// Size limits for a package, not counting tests and generated code.
 const (
 	maxLines = 3500
 	maxFiles = 25
 )
 
-// oversized lists the packages that may exceed the limits. fsm is one package so that only Apply
-// can write, and api/gate is one unit of review. This list may only shrink.
+// oversized lists the packages that may exceed the size limits. Splitting package fsm would require
+// exporting its write functions, which only Apply may call. Package api/gate stays in one piece so
+// that it can be reviewed as a whole. Do not add to this list.
 var oversized = []string{"fsm", "api/gate"}
 
 // size is the amount of hand-written source in a package.
 type size struct{ lines, files int }
 
-// sizeViolation returns what is wrong with the size of the package in dir, or "".
+// sizeViolation returns a message if the package in dir exceeds the size limits, or "" otherwise.
 func sizeViolation(dir string, s size) string {
 	if (s.lines > maxLines || s.files > maxFiles) && !slices.Contains(oversized, dir) {
 		return fmt.Sprintf("%d lines in %d files; split it to stay within %d and %d", s.lines, s.files,

@@ -11,7 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
-// Ports of a node.
+// Ports on which a Hizo node listens.
 const (
 	clientsPort = 7300
 	peersPort   = 7301
@@ -154,8 +154,8 @@ func (o *Objects) checkServices() []string {
 	return bad
 }
 
-// checkDisruption checks that a majority of the nodes remains when as many pods are drained as the
-// budget allows.
+// checkDisruption checks that the PodDisruptionBudget always leaves a majority of the Hizo nodes
+// running.
 func (o *Objects) checkDisruption() []string {
 	replicas := 1
 	if r := o.Sets[0].Spec.Replicas; r != nil {
@@ -194,8 +194,9 @@ func probes(c corev1.Container) []string {
 		probe *corev1.Probe
 		path  string
 	}{
-		"startup":   {c.StartupProbe, "/healthz"},
-		"liveness":  {c.LivenessProbe, "/healthz"}, // with /readyz, Kubernetes would keep restarting sealed nodes
+		"startup": {c.StartupProbe, "/healthz"},
+		// not /readyz, which fails on sealed nodes and would cause a restart loop
+		"liveness":  {c.LivenessProbe, "/healthz"},
 		"readiness": {c.ReadinessProbe, "/readyz"},
 	} {
 		if want.probe == nil || want.probe.HTTPGet == nil || want.probe.HTTPGet.Path != want.path ||
@@ -207,8 +208,8 @@ func probes(c corev1.Container) []string {
 	return bad
 }
 
-// checkNetwork checks the network policies: nodes and clients have different ports, and only known
-// ports are open.
+// checkNetwork checks that the network policies keep node-to-node traffic and client traffic on
+// separate ports, and open only known ports.
 func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
@@ -261,7 +262,8 @@ func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 	return bad
 }
 
-// checkPeer returns the reason why a peer must not reach a port, or "".
+// checkPeer checks that a network policy peer may be given access to the port. It returns a
+// description of the problem, or "" if the access is acceptable.
 func checkPeer(from netv1.NetworkPolicyPeer, port int32, node map[string]string) string {
 	own := false // the peer selects the Hizo pods of this namespace
 	if from.PodSelector != nil && from.NamespaceSelector == nil {

@@ -12,7 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// config holds the parts of a node's configuration that must match its pod.
+// config holds the parts of a Hizo node's configuration file that must agree with its pod spec.
 type config struct {
 	Node    string `json:"node"`
 	DataDir string `json:"data_dir"`
@@ -62,7 +62,8 @@ func Environment(c corev1.Container, pod, namespace string) ([]string, error) {
 	return env, nil
 }
 
-// NodeConfig returns the configuration that the image's entrypoint creates for one pod, in YAML.
+// NodeConfig returns the YAML configuration that the container image's entrypoint script generates
+// for the pod with the given ordinal.
 func (o *Objects) NodeConfig(entrypoint, dir string, ordinal int) ([]byte, error) {
 	set := o.Sets[0]
 	env, err := Environment(set.Spec.Template.Spec.Containers[0], fmt.Sprintf("%s-%d", set.Name, ordinal),
@@ -137,8 +138,8 @@ func (o *Objects) CheckConfig(text []byte, ordinal int) []string {
 	if c.Seal.Type != "pkcs11" {
 		say("the keys are in %q", c.Seal.Type)
 	}
-	// Either the token is a SoftHSM2 token on a persistent volume, or the PKCS#11 library is
-	// mounted from a volume.
+	// The node must use either a SoftHSM2 token on a persistent volume, or a PKCS#11 library that
+	// is mounted from a volume.
 	soft := false
 	for _, e := range node.Env {
 		soft = soft || e.Name == "HIZO_SOFTHSM" && e.Value == "yes"

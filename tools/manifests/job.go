@@ -94,7 +94,8 @@ func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string 
 	return bad
 }
 
-// isClientService reports whether an address belongs to a service for clients.
+// isClientService reports whether addr is the host and port of a Kubernetes Service that is meant
+// for Hizo's clients.
 func (o *Objects) isClientService(addr string) bool {
 	host, port, err := net.SplitHostPort(addr)
 	for _, s := range o.Services {
@@ -109,8 +110,8 @@ func (o *Objects) isClientService(addr string) bool {
 	return false
 }
 
-// admitted reports whether a network policy lets pods with these labels reach the clients' port,
-// from any namespace.
+// admitted reports whether a network policy lets pods with the given labels, in any namespace,
+// reach Hizo's client port.
 func (o *Objects) admitted(pod map[string]string) bool {
 	for _, p := range o.Policies {
 		for _, rule := range p.Spec.Ingress {

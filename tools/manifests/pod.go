@@ -14,7 +14,7 @@ import (
 var envReference = regexp.MustCompile(`\$\(([A-Za-z_][A-Za-z0-9_]*)\)`)
 
 // CheckReferences returns a pod's dangling references to volumes, ConfigMap keys, ports and
-// variables. claims are the volumes that a StatefulSet creates for the pod.
+// variables. The `claims` argument lists the volumes that a StatefulSet creates for the pod.
 func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []corev1.PersistentVolumeClaim) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }
@@ -96,7 +96,7 @@ func hasPort(c corev1.Container, p intstr.IntOrString) bool {
 	})
 }
 
-// mount returns the container's volume mount under which file lies.
+// mount returns the container's volume mount that contains the given file.
 func mount(c corev1.Container, file string) (corev1.VolumeMount, bool) {
 	var best corev1.VolumeMount
 	for _, m := range c.VolumeMounts {

@@ -1,7 +1,7 @@
-// Package manifests checks the files in deploy/kubernetes without a cluster. It renders them like
-// `kubectl kustomize` and decodes every object strictly into its Kubernetes type. Then it checks
-// that the objects fit together. It is a separate module, because nothing else needs Kubernetes'
-// packages.
+// Package manifests checks the files in deploy/kubernetes without a Kubernetes cluster. It renders
+// them like `kubectl kustomize`, and strictly decodes every object into its Kubernetes type. Then
+// it checks that the objects are consistent with each other. It is a separate module, because
+// nothing else needs the Kubernetes packages.
 package manifests
 
 import (
@@ -20,7 +20,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// Objects has the objects of one rendered directory.
+// Objects holds the Kubernetes objects rendered from one kustomize directory.
 type Objects struct {
 	Namespaces  []corev1.Namespace
 	Accounts    []corev1.ServiceAccount

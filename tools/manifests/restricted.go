@@ -7,9 +7,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// CheckRestricted returns all violations of the Pod Security Standard "restricted". It also
-// requires that no service account token is mounted and, except in users' jobs, that the root file
-// system is read-only. https://kubernetes.io/docs/concepts/security/pod-security-standards/
+// CheckRestricted returns all violations of the "restricted" Pod Security Standard
+// (https://kubernetes.io/docs/concepts/security/pod-security-standards/). It also requires that no
+// service account token is mounted. Except for users' jobs, it requires a read-only root file
+// system too.
 func CheckRestricted(name string, pod corev1.PodSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }

@@ -1,6 +1,6 @@
-// Command protoc-gen-openapi is a protoc plugin. It describes the services of the package hizo.v1
-// in openapi.json (OpenAPI 3.1), as the Connect protocol serves them. base.json has the parts that
-// are not defined in a .proto file.
+// Command protoc-gen-openapi is a protoc plugin that generates openapi.json (OpenAPI 3.1). That
+// file describes the hizo.v1 services as they are served over the Connect protocol. The parts that
+// no .proto file defines come from base.json.
 package main
 
 import (
@@ -52,7 +52,8 @@ func main() {
 
 func ref(name string) object { return object{"$ref": "#/components/" + name} }
 
-// withDescription adds the comments of the .proto file to o as its description.
+// withDescription sets the description of the OpenAPI object o from the comments in the .proto
+// file.
 func withDescription(o object, c protogen.CommentSet) object {
 	if words := strings.Fields(string(c.Leading + " " + c.Trailing)); len(words) > 0 {
 		o["description"] = strings.Join(words, " ")
@@ -80,7 +81,7 @@ func (g generator) operation(m *protogen.Method) object {
 	return withDescription(op, m.Comments)
 }
 
-// message adds the schema of a message, and returns a reference to it.
+// message adds the schema of a protobuf message to the document, and returns a $ref to that schema.
 func (g generator) message(m *protogen.Message) object {
 	name := string(m.Desc.FullName())
 	if g.schemas[name] == nil {
@@ -105,7 +106,8 @@ func (g generator) field(f *protogen.Field) object {
 	return g.value(f)
 }
 
-// value returns the schema of a field's value, by https://protobuf.dev/programming-guides/json/.
+// value returns the schema of a field's value, following
+// https://protobuf.dev/programming-guides/json/.
 func (g generator) value(f *protogen.Field) object {
 	switch kind := f.Desc.Kind(); kind {
 	case protoreflect.MessageKind:

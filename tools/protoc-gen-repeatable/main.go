@@ -1,6 +1,6 @@
-// Command protoc-gen-repeatable is a plugin of protoc. It lists the methods whose .proto file
-// declares an idempotency_level. The generated list is part of each client. Reading the declaration
-// at run time would make the client 250 KB larger.
+// Command protoc-gen-repeatable is a protoc plugin. It generates a list of the RPC methods that
+// declare an idempotency_level in their .proto file. The list is compiled into each client, because
+// reading the declarations at run time would make the client 250 KB larger.
 package main
 
 import (

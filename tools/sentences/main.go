@@ -2,10 +2,11 @@
 //
 //	sentences -root ROOT -seed 1 -n 100
 //
-// It samples package comments, comments of exported declarations, help texts and error messages in
-// Go files, and the prose of Markdown pages. Each output line has a sentence, its position and its
-// subject. The same seed on the same source gives the same sample. The target is that a reader who
-// does not know the project misunderstands at most 3 of 100.
+// From Go files, it samples package comments, comments of exported declarations, help texts and
+// error messages. It also samples the prose of Markdown pages. Each output line has a sentence, its
+// position, and the declaration or heading that it belongs to. The same seed on the same source
+// gives the same sample. The target is that a reader who does not know the project misunderstands
+// at most 3 of 100 sentences.
 package main
 
 import (
@@ -26,8 +27,8 @@ import (
 	"strings"
 )
 
-// sentence is one sentence with its source position. The about field names the declaration, flag or
-// heading that it belongs to.
+// sentence is one sentence with its source position. The `about` field names the declaration, flag
+// or heading that the sentence belongs to.
 type sentence struct {
 	file  string
 	line  int
@@ -137,7 +138,7 @@ func inGo(file string, source []byte) (found []sentence, err error) {
 	return found, nil
 }
 
-// message returns the text of a call of errors.New or fmt.Errorf.
+// message returns the message literal from a call to errors.New or fmt.Errorf.
 func message(call *ast.CallExpr) (string, bool) {
 	f, ok := call.Fun.(*ast.SelectorExpr)
 	if !ok || len(call.Args) == 0 || f.Sel.Name != "New" && f.Sel.Name != "Errorf" {

@@ -57,8 +57,8 @@ suite() {
   "$root/build/tools/token.test" -dir . "${token[@]}" | tee suite.txt
 }
 
-# refused COMMAND...: the command must fail, and say what the token lacks.
-refused() {
+# rejected COMMAND...: the command must fail, and say what the token lacks.
+rejected() {
   local out
   if out=$("$@" 2>&1); then fail "$* succeeded, but the token was known to lack $lacks"; fi
   echo "$out"
@@ -89,8 +89,8 @@ cluster() {
   export HIZO_ADDRS=127.0.0.1:7300,127.0.0.2:7300,127.0.0.3:7300 HIZO_TOKEN_FILE=$PWD/login
   start_nodes
   await test -s n1.data/bootstrap -a -s n2.data/identity -a -s n3.data/identity
-  for operator in anna ben; do hizo operator keygen -o $operator.key >$operator.pub; done
-  hizo cluster init --bootstrap n1.data/bootstrap --operator @anna.pub --operator @ben.pub --threshold 2 --name tokens --out init
+  for holder in anna ben; do hizo operator keygen -o $holder.key >$holder.pub; done
+  hizo cluster init --bootstrap n1.data/bootstrap --key-holder @anna.pub --key-holder @ben.pub --threshold 2 --name tokens --out init
   export HIZO_CACERT=$PWD/init/ca.pem
   head -c 24 /dev/urandom | base64 | hizo login --enroll --user alice --code-file init/enrollment --password-stdin
   hizo role grant Operator alice
@@ -133,9 +133,9 @@ try() {
   dpkg-query -W $packages
   for n in n1 n2 n3; do configure $n >$n.yaml; done
   if [ -n "$lacks" ]; then
-    unchanged n2 refused suite
-    unchanged n2 refused hizod check --token --config n2.yaml
-    refused timeout 30 hizod server --config n2.yaml
+    unchanged n2 rejected suite
+    unchanged n2 rejected hizod check --token --config n2.yaml
+    rejected timeout 30 hizod server --config n2.yaml
     return
   fi
   [ -n "$module" ] || for n in n1 n2 n3; do hizod tpm --config $n.yaml; done

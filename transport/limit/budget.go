@@ -6,12 +6,14 @@ import (
 	"time"
 )
 
-// Budget shares CPU time among unauthenticated clients, with a leaky bucket per network. Work for a
-// client adds to its network's debt, which drains over time. A network whose debt exceeds the
-// credit cannot start new work. Known networks are never charged.
+// Budget limits the CPU time that unauthenticated clients can use, with one leaky bucket per client
+// network. The CPU time spent on a client is added to its network's debt, which drains over time. A
+// network cannot start new work while its debt exceeds the burst allowance, called the credit.
+// Networks from which a client has recently authenticated (KnownNetworks) are never charged.
 //
-// All debts drain at the same rate, in total 1/80 of a core. Several attackers thus get no more CPU
-// time than one, and a network with little traffic is served immediately.
+// All debts drain at the same rate, and these rates add up to 1/80 of a CPU core. Several attackers
+// together thus get no more CPU time than a single attacker, and a network with little traffic is
+// served immediately.
 type Budget struct {
 	credit time.Duration
 	known  *KnownNetworks
@@ -27,32 +29,34 @@ type debt struct {
 }
 
 const (
-	totalShare = 80 // all networks together get 1/80 of a core
-	// each network gets at least 1/500 of a core, enough for a health check on a new connection
-	// every 2 s
+	totalShare = 80 // all unauthenticated networks together get 1/80 of a CPU core
+	// Each network gets at least 1/500 of a CPU core. That is enough for one health check on a new
+	// connection every 2 seconds.
 	minShare    = 500
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond
 )
 
-// NewBudget returns a Budget. credit is the CPU time that one IPv4 address or IPv6 /64 may use in a
-// burst. A /56 and a /48 get twice the credit and twice the rate, so that one /64 can't lock out
-// its neighbors.
+// NewBudget returns a Budget. The `credit` argument is the CPU time that one IPv4 address or IPv6
+// /64 may use in a burst. An IPv6 /56 or /48 gets twice the credit and twice the rate, so that one
+// /64 cannot lock out the other /64s in that network.
 func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 	return &Budget{credit: credit, known: known, debts: make(map[Key]debt), settled: time.Now()}
 }
 
-// Allows reports whether new work may begin for the client at an address.
+// Allows reports whether the client at addr has enough CPU budget left to start new work.
 func (b *Budget) Allows(addr netip.Addr) bool { return b.charge(addr, 0) < b.credit }
 
-// Charge adds a CPU cost to a client's debt, and reports whether work in progress may continue.
-// Such work may continue up to twice the credit. Otherwise many legitimate clients behind one
-// address could all start to log in, and none would finish.
+// Charge adds CPU time to a client's debt, and reports whether the client's work in progress may
+// continue. New work is rejected once the debt reaches the burst allowance (the credit), but work
+// in progress may continue up to twice that amount. Without this margin, many legitimate clients
+// behind one address could all start to log in, and none would finish.
 func (b *Budget) Charge(addr netip.Addr, cost time.Duration) bool {
 	return b.charge(addr, cost) < 2*b.credit
 }
 
-// charge adds cost to each network that contains addr, and returns their highest debt.
+// charge adds cost to the debt of each network that contains addr, and returns the highest of those
+// debts.
 func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Duration) {
 	if b.known.Has(addr) {
 		return 0
@@ -70,8 +74,9 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 			d.Duration += cost / 2
 		}
 		d.Duration = min(d.Duration, 3*b.credit) // cap the debt, so that a network is served again soon after an attack
-		// If the table is full, new networks are not charged. With a shared debt, an attacker who
-		// fills the table could lock out all new clients.
+		// If the table of debts is full, new networks are not charged. The alternative, one shared
+		// entry for all new networks, would let an attacker fill the table and then lock out all
+		// new clients.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {
 			b.debts[k] = d
 		}

@@ -40,7 +40,7 @@ func TestBudgetOfManyNetworks(t *testing.T) {
 					used += 10 * time.Millisecond
 				}
 				if !b.Allows(netip.MustParseAddr(c.innocent)) {
-					t.Fatalf("%s: %s is refused", name, c.innocent)
+					t.Fatalf("%s: %s is rejected", name, c.innocent)
 				}
 			}
 			if (used - c.want).Abs() > 100*time.Millisecond {
@@ -48,7 +48,7 @@ func TestBudgetOfManyNetworks(t *testing.T) {
 			}
 			known.Add(c.addr(0))
 			if !b.Charge(c.addr(0), time.Hour) || !b.Allows(c.addr(0)) {
-				t.Errorf("%s: refused after a login", name)
+				t.Errorf("%s: rejected after a login", name)
 			}
 		})
 	}
@@ -64,17 +64,17 @@ func TestBudgetRemembersFewNetworks(t *testing.T) {
 	}
 }
 
-// An unauthenticated client that sends data endlessly is disconnected, and only a few new
-// connections from its address are accepted. Those few let a legitimate client at the same address
-// authenticate.
+// An unauthenticated client that sends data endlessly is disconnected. After that, only a few new
+// connections from its address are accepted, so that a legitimate client at the same address still
+// has a chance to authenticate.
 func TestBytesAreCharged(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tcp.Close()
-	refused := 0
-	l := NewBudget(time.Second, NewKnownNetworks(nil)).Listener(tcp, func(netip.Addr) { refused++ })
+	rejected := 0
+	l := NewBudget(time.Second, NewKnownNetworks(nil)).Listener(tcp, func(netip.Addr) { rejected++ })
 	dial := func(from string) net.Conn {
 		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp", tcp.Addr().String())
 		if err != nil {
@@ -117,8 +117,8 @@ func TestBytesAreCharged(t *testing.T) {
 			break
 		}
 	}
-	if lucky == 0 || lucky > tries/20 || lucky+refused != tries+1 {
-		t.Errorf("%d connections have passed, and %d were refused", lucky, refused)
+	if lucky == 0 || lucky > tries/20 || lucky+rejected != tries+1 {
+		t.Errorf("%d connections have passed, and %d were rejected", lucky, rejected)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 			l.Allow(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), "")
 		}
 		if step%100 == 99 && !l.Allow(netip.MustParseAddr("198.51.100.1"), "user/alice").OK {
-			t.Fatalf("refused after %d s", step/10)
+			t.Fatalf("rejected after %d s", step/10)
 		}
 	}
 }

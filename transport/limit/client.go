@@ -1,9 +1,9 @@
 // Package limit provides rate limits and admission control. It shares a node's connections, calls,
 // memory, CPU time and login attempts among its clients.
 //
-// A limit applies to a client, not to an address, because a client can have many addresses. Half of
-// the slots are reserved for networks from which a client has recently authenticated, so that
-// unauthenticated clients cannot exhaust them.
+// A limit applies to a client rather than to an address, because one client can have many addresses
+// (see Client). Half of the slots for connections and calls are reserved for "known networks", from
+// which a client has recently authenticated. Clients in other networks cannot use up those slots.
 package limit
 
 import (
@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// Client identifies a client for a limit: by its principal, or by the networks of its address,
-// widest first. Each IPv4 address is a client. An IPv6 client may own a /64, a /56 or a /48
-// network, so all three count.
+// Client identifies who a limit applies to. It is either a principal, or the networks that contain
+// the client's address, widest first. Each IPv4 address counts as one client. An IPv6 client may
+// own a whole /64, /56 or /48 network, so its usage is counted against all three.
 type Client []Key
 
 // Key identifies a principal, or one of the nested networks of a Client.
@@ -54,34 +54,35 @@ func prefix(addr netip.Addr, bits int) netip.Prefix {
 	return p
 }
 
-// String returns the smallest network or the principal. Audit records name the client this way.
+// String returns the client's principal name or its smallest network. Audit records identify the
+// client this way.
 func (c Client) String() string { return c.narrowest().String() }
 
-// narrowest returns the smallest network, or the principal.
+// narrowest returns the key of the client's principal or of its smallest network.
 func (c Client) narrowest() Key { return c[len(c)-1] }
 
 // KnownNetworks remembers the networks from which clients have recently authenticated.
 //
-// A network expires one to two weeks after its last call, or sooner if the set is full. A /48 with
-// logins from many of its /64s is stored as one entry; otherwise its owner could evict all other
-// networks with one account.
+// A network is forgotten one to two weeks after its last authenticated call, or sooner if the set
+// is full. An IPv6 /48 with logins from many of its /64s is stored as one entry. Otherwise the
+// owner of the /48 could log in from so many /64s that all other networks would be evicted.
 type KnownNetworks struct {
 	now func() time.Time
 
 	mu     sync.RWMutex
 	recent map[Key]struct{}
 	older  map[Key]struct{}
-	within map[Key]int // number of entries in the recent map, by /48 network
+	within map[Key]int // for each IPv6 /48 network, its number of entries in the recent map
 	since  time.Time   // creation time of the recent map
 }
 
 const (
 	knownFor  = 7 * 24 * time.Hour
-	maxKnown  = 8192 // maximum entries in each of the two maps of KnownNetworks
-	maxWithin = 256  // maximum entries per /48 network
+	maxKnown  = 8192 // maximum entries in each of KnownNetworks.recent and KnownNetworks.older
+	maxWithin = 256  // maximum entries per IPv6 /48 network
 )
 
-// NewKnownNetworks returns an empty set. A nil now means time.Now.
+// NewKnownNetworks returns an empty set. If the `now` argument is nil, time.Now is used.
 func NewKnownNetworks(now func() time.Time) *KnownNetworks {
 	if now == nil {
 		now = time.Now

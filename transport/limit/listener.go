@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Costs of work for an unauthenticated client. Go cannot measure the CPU time of one connection, so
-// these are generous estimates.
+// CPU time that an unauthenticated client is charged for each kind of work. Go cannot measure the
+// CPU time of one connection, so these are deliberately high estimates.
 const (
 	CostCall       = 100 * time.Microsecond // cost of a call that is rejected or served from memory
 	CostPassword   = 200 * time.Millisecond // cost of an argon2id hash
@@ -19,7 +19,8 @@ const (
 	costByte       = 500 * time.Nanosecond  // cost per byte read, assuming the smallest HTTP/2 frames
 )
 
-// ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
+// ErrOverBudget is returned by a connection's Read when the client's network has used up its CPU
+// time. Networks in KnownNetworks are exempt.
 var ErrOverBudget = errors.New("the network of this client has exhausted its CPU budget")
 
 // AddrOf returns the IP address of a TCP address, or the zero Addr for any other kind.
@@ -30,17 +31,18 @@ func AddrOf(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener wraps l so that unknown networks are charged for their connections and for the bytes
-// that they send. It closes a connection that is over budget, and reports its address to the
-// refused callback.
-func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
-	return &chargingListener{Listener: l, budget: b, refused: refused}
+// Listener wraps l so that clients outside KnownNetworks are charged CPU time for their connections
+// and for the bytes that they send. The listener closes a connection that is over budget, and
+// passes its address to the `rejected` callback.
+func (b *Budget) Listener(l net.Listener, rejected func(netip.Addr)) net.Listener {
+	return &chargingListener{Listener: l, budget: b, rejected: rejected}
 }
 
-// A node that has just started has no known networks, so an attacker could lock out all clients
-// behind the attacker's address before any of them authenticates. Therefore a small random sample
-// of over-budget connections may still send a handshake and one call. Serving the sample costs
-// about as much as rejecting the other connections.
+// A small random sample of over-budget connections may still send a TLS handshake and one call.
+// This matters just after a node starts, when no network is exempt from the budget yet. Without the
+// sample, an attacker could use up an address's budget, and legitimate clients behind the same
+// address could never authenticate. Serving the sample costs about as much CPU time as rejecting
+// the other connections.
 const (
 	sampleOneIn = 64
 	sampleBytes = 6 << 10
@@ -48,8 +50,8 @@ const (
 
 type chargingListener struct {
 	net.Listener
-	budget  *Budget
-	refused func(netip.Addr)
+	budget   *Budget
+	rejected func(netip.Addr)
 }
 
 func (l *chargingListener) Accept() (net.Conn, error) {
@@ -58,15 +60,15 @@ func (l *chargingListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if charged, ok := l.budget.Admit(conn, l.refused); ok {
+		if charged, ok := l.budget.Admit(conn, l.rejected); ok {
 			return charged, nil
 		}
 	}
 }
 
-// Admit applies the rules of Listener to one connection. It returns false if it closed the
-// connection.
-func (b *Budget) Admit(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
+// Admit applies the CPU budget to a single connection, as Budget.Listener does. It returns false if
+// it closed the connection.
+func (b *Budget) Admit(conn net.Conn, rejected func(netip.Addr)) (net.Conn, bool) {
 	addr, allowance := AddrOf(conn.RemoteAddr()), 0
 	switch {
 	case b.Allows(addr):
@@ -74,20 +76,20 @@ func (b *Budget) Admit(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool)
 	case rand.N(sampleOneIn) == 0:
 		allowance = sampleBytes
 	default:
-		refused(addr)
+		rejected(addr)
 		_ = conn.Close()
 		return nil, false
 	}
-	return &chargedConn{Conn: conn, budget: b, refused: refused, addr: addr, allowance: allowance}, true
+	return &chargedConn{Conn: conn, budget: b, rejected: rejected, addr: addr, allowance: allowance}, true
 }
 
 type chargedConn struct {
 	net.Conn
 	budget    *Budget
-	refused   func(netip.Addr)
+	rejected  func(netip.Addr)
 	addr      netip.Addr
-	allowance int         // bytes that may still be read over budget; used only by Read
-	free      atomic.Bool // set if the client's network is known, and so exempt from charges
+	allowance int         // bytes that may still be read although the budget is exhausted; used only by Read
+	free      atomic.Bool // set if the client's network is in KnownNetworks, and so is not charged
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
@@ -104,23 +106,24 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 	case b.Charge(c.addr, costRead):
 		b.Charge(c.addr, time.Duration(n)*costByte)
 	default:
-		c.refused(c.addr)
+		c.rejected(c.addr)
 		_ = c.Close()
 		return 0, ErrOverBudget
 	}
 	return n, err
 }
 
-// Hold acquires a slot for a connection until it is closed. If no slot is available, or if the slot
-// is evicted later, Hold closes the connection and reports its address to the refused callback.
-func (p *Slots) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
+// Hold acquires a slot for a connection, and keeps the slot until the connection is closed. If no
+// slot is available, or if the slot is evicted later, Hold closes the connection and passes its
+// address to the `rejected` callback.
+func (p *Slots) Hold(conn net.Conn, rejected func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
 	slot, ok := p.Take(addr, func() {
-		refused(addr)
+		rejected(addr)
 		go func() { _ = conn.Close() }()
 	})
 	if !ok {
-		refused(addr)
+		rejected(addr)
 		_ = conn.Close()
 		return nil, false
 	}
@@ -138,14 +141,14 @@ func (c *heldConn) Close() error {
 }
 
 // Listener returns a listener that accepts only connections for which Hold gets a slot.
-func (p *Slots) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
-	return &holdingListener{Listener: l, slots: p, refused: refused}
+func (p *Slots) Listener(l net.Listener, rejected func(netip.Addr)) net.Listener {
+	return &holdingListener{Listener: l, slots: p, rejected: rejected}
 }
 
 type holdingListener struct {
 	net.Listener
-	slots   *Slots
-	refused func(netip.Addr)
+	slots    *Slots
+	rejected func(netip.Addr)
 }
 
 func (l *holdingListener) Accept() (net.Conn, error) {
@@ -154,7 +157,7 @@ func (l *holdingListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if held, ok := l.slots.Hold(conn, l.refused); ok {
+		if held, ok := l.slots.Hold(conn, l.rejected); ok {
 			return held, nil
 		}
 	}

@@ -7,17 +7,17 @@ import (
 )
 
 // Pool shares a fixed capacity fairly among clients. While capacity is free, each client gets what
-// it asks for. When the pool is full, a new request evicts a slot of the client that holds the
-// most, if the requester holds less.
+// it asks for. When the pool is full, a new request evicts a slot of the client that holds the most
+// capacity, provided that the requesting client holds less.
 //
-// The rule applies at each level of nested networks. So the owner of a /48 counts as one client,
-// however many addresses it uses.
+// This rule applies at each level of nested IPv6 networks. The owner of a /48 therefore counts as
+// one client, however many addresses it uses.
 type Pool struct {
 	size int
 	each int // maximum capacity that one client may hold
-	// turnover lets a client without a slot evict the oldest slot when all clients hold equally
-	// many. It suits short calls: legitimate clients have finished by then, so only attackers lose
-	// their slots.
+	// If turnover is set and all clients hold the same number of slots, a new client may evict the
+	// oldest slot. This suits short calls. A legitimate call finishes before its slot becomes the
+	// oldest, so only attackers are evicted.
 	turnover bool
 
 	mu    sync.Mutex
@@ -25,8 +25,8 @@ type Pool struct {
 	order list.List // list of *Slot, oldest first
 }
 
-// group is a node in the tree of nested networks and principals. It accounts for all slots below
-// it.
+// group is a node in the tree of nested networks and principals. It tracks the total capacity used
+// by all slots in its subtree.
 type group struct {
 	key     Key
 	parent  *group
@@ -35,7 +35,7 @@ type group struct {
 	slots   list.List // list of *Slot, oldest first; used only in leaf groups
 }
 
-// Slot is a part of a Pool that a client holds.
+// Slot is a share of a Pool's capacity that one client holds.
 type Slot struct {
 	pool  *Pool
 	group *group // group that holds the slot; nil after release or eviction
@@ -49,8 +49,8 @@ type Slot struct {
 // caller chooses the unit, such as bytes or connections.
 func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 
-// Take acquires a slot of the given size, or returns false. The end callback runs if the slot is
-// later evicted for another client; it must not block.
+// Take acquires a slot of the given size, or returns false. The `end` callback runs if the slot is
+// later evicted for another client. The callback must not block.
 func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	var ended []*Slot
 	defer func() {
@@ -107,7 +107,7 @@ func (p *Pool) Used() int {
 	return p.root.used
 }
 
-// Release returns the slot to its pool. It may be called more than once, and on nil.
+// Release returns the slot to its pool. It may be called more than once, and on a nil Slot.
 func (p *Slot) Release() {
 	if p == nil {
 		return
@@ -131,8 +131,9 @@ func (p *Slot) remove() {
 	p.group = nil
 }
 
-// victim returns the slot that a client may evict, or nil. The slot belongs to the subgroup that
-// holds the most, and that subgroup still holds at least as much as the client afterward.
+// victim returns the slot that the given client may evict, or nil. It picks a slot from the
+// subgroup that holds the most capacity. It returns nil if the eviction would leave that subgroup
+// with less capacity than the client.
 func (g *group) victim(who Client, size int) *Slot {
 	for len(who) > 0 {
 		own, most := g.members[who[0]], g.largest()
@@ -140,7 +141,7 @@ func (g *group) victim(who Client, size int) *Slot {
 			return nil
 		}
 		if own != nil && own.used >= most.used {
-			g, who = own, who[1:] // descend into the client's own network
+			g, who = own, who[1:] // the client's own network holds the most, so look for a victim inside it
 			continue
 		}
 		slot := most.oldest()
@@ -177,7 +178,8 @@ func (g *group) oldest() *Slot {
 	return g.slots.Front().Value.(*Slot)
 }
 
-// Slots is a pair of equal pools, one of which is reserved for known networks.
+// Slots limits concurrent connections or calls. It consists of two pools of equal size. One pool is
+// reserved for networks from which a client has recently authenticated (KnownNetworks).
 type Slots struct {
 	known            *KnownNetworks
 	reserved, others *Pool
@@ -191,8 +193,8 @@ func NewSlots(size int, known *KnownNetworks) *Slots {
 	return p
 }
 
-// NewPublicSlots returns a Slots with the given number of usable slots, for a port that has no
-// authentication.
+// NewPublicSlots returns a Slots for a port without authentication. All of the given number of
+// slots are available to any client.
 func NewPublicSlots(size int) *Slots { return NewSlots(2*size, NewKnownNetworks(nil)) }
 
 // Take acquires one slot for the client at addr. See Pool.Take.

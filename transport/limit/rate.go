@@ -12,7 +12,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Rate describes a token bucket that holds Burst tokens and gains one per Every.
+// Rate describes a token bucket that holds up to Burst tokens. Every is the interval at which one
+// token is added.
 type Rate struct {
 	Every time.Duration
 	Burst int
@@ -26,24 +27,27 @@ func (r Rate) times(n int) Rate {
 	return Rate{Every: max(1, r.Every/time.Duration(n)), Burst: r.Burst * n}
 }
 
-// half returns half of a rate.
+// half returns a Rate with half the frequency and half the burst of r.
 func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1) / 2} }
 
 // LimiterConfig configures a Limiter. Zero values take the defaults.
 type LimiterConfig struct {
-	Address Rate // attempts per IPv4 address or IPv6 /64; an unknown /56 or /48 is limited to twice that
-	Pair    Rate // attempts on one account from one address
-	// attempts per account, counted separately for known and unknown networks; higher than Pair, so
-	// that one address can't exhaust it
+	// Address limits the attempts per IPv4 address or IPv6 /64. For clients outside KnownNetworks,
+	// the enclosing IPv6 /56 and /48 are also limited, to twice this rate.
+	Address Rate
+	Pair    Rate // limits the attempts on one account from one address
+	// Account limits the attempts per account. Attempts from KnownNetworks and from other networks
+	// are counted separately. This limit is higher than the Pair limit, so that one address cannot
+	// exhaust it.
 	Account Rate
-	Total   Rate // attempts in total, half of them reserved for known networks
+	Total   Rate // limits all attempts together; half of the rate is reserved for KnownNetworks
 	Entries int  // maximum entries in each table of token buckets
 	Now     func() time.Time
 }
 
-// Defaults of a LimiterConfig. A user who mistypes is never limited, even during a brute-force
-// attack on the same account. An attacker can try 8,640 passwords a day on one account from one
-// address, and 86,400 from many addresses.
+// Defaults of a LimiterConfig. A user who mistypes a password is never rate-limited, even during a
+// brute-force attack on the same account. An attacker can try 8,640 passwords a day on one account
+// from one address, and 86,400 from many addresses.
 var (
 	defaultAddress = Rate{Every: 500 * time.Millisecond, Burst: 30}
 	defaultPair    = Rate{Every: 10 * time.Second, Burst: 10}
@@ -64,21 +68,21 @@ const (
 	ByTotal   LimitedBy = "total"
 )
 
-// Verdict is the decision on one attempt.
+// Verdict is a Limiter's decision on one attempt.
 type Verdict struct {
 	OK         bool
 	By         LimitedBy
 	RetryAfter time.Duration
-	// Backoff is the suggested wait, at least RetryAfter. It is staggered among the rejected
-	// clients of one address, so that their retries arrive at the allowed rate. It reserves no
-	// token.
+	// Backoff is how long the client should wait before retrying. It is at least RetryAfter.
+	// Rejected clients that share an address get different values, so that their retries arrive at
+	// the allowed rate. The retry is not guaranteed to be allowed.
 	Backoff time.Duration
 }
 
-// Flood summarizes rejected attempts. It becomes one audit record.
+// Flood summarizes attempts that a rate limit rejected. Each Flood is logged as one audit record.
 type Flood struct {
 	By    LimitedBy
-	Key   string // network, account, or "" for all attempts that are not counted separately
+	Key   string // the network or account that was limited; "" if the summary covers many of them
 	Count uint64
 	First time.Time
 	Last  time.Time
@@ -89,22 +93,22 @@ type Flood struct {
 // maxSources is the maximum length of Flood.Sources.
 const maxSources = 8
 
-// Refusals counts rejected clients until Drain collects them for an audit record. The zero value is
-// ready for use.
-type Refusals struct {
+// Rejections counts rejected requests or connections until Drain collects the count for an audit
+// record. The zero value is ready for use.
+type Rejections struct {
 	mu    sync.Mutex
 	flood Flood
 }
 
 // Add counts one rejection of the client at addr.
-func (r *Refusals) Add(addr netip.Addr) {
+func (r *Rejections) Add(addr netip.Addr) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.flood.add(Flood{Count: 1, Sources: []string{Network(addr).String()}})
 }
 
-// Drain returns the count and the sources since the last Drain.
-func (r *Refusals) Drain() Flood {
+// Drain returns a summary of the rejections since the last Drain, and resets the count.
+func (r *Rejections) Drain() Flood {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := r.flood
@@ -115,22 +119,22 @@ func (r *Refusals) Drain() Flood {
 // LogLines returns a rate limiter for one kind of log line that unauthenticated clients can cause.
 func LogLines() *rate.Limiter { return Rate{Every: 10 * time.Second, Burst: 20}.Limiter() }
 
-// Limiter rate-limits unauthenticated attempts, before they cost an argon2id hash or an audit
-// record.
+// Limiter rate-limits unauthenticated requests such as login attempts. It is consulted before any
+// expensive work, such as computing an argon2id hash or writing an audit record.
 //
-// Its memory is bounded. An entry is evicted only when its bucket is full again, so an attacker
-// can't reset a bucket by filling the table with other addresses. If no entry can be evicted, all
-// new addresses share one bucket.
+// A Limiter's memory use is bounded. A token bucket is evicted only after it has refilled, so an
+// attacker cannot reset a bucket by filling the table with other addresses. If no bucket can be
+// evicted, all new addresses share one bucket.
 type Limiter struct {
 	now   func() time.Time
 	known *KnownNetworks
 
 	mu            sync.Mutex
-	knownTotal    entry // overall bucket for known networks
-	unknownTotal  entry // overall bucket for unknown networks
+	knownTotal    entry // token bucket shared by all clients in KnownNetworks
+	unknownTotal  entry // token bucket shared by all other clients
 	address       table
 	wide          table // buckets of IPv6 /56 and /48 networks
-	underPressure table // per-network buckets that apply while the overall bucket is more than half empty
+	underPressure table // stricter per-network buckets, used while unknownTotal is more than half empty
 	pairs         table
 	accounts      table
 }
@@ -158,8 +162,8 @@ func NewLimiter(c LimiterConfig, known *KnownNetworks) *Limiter {
 	}
 }
 
-// Allow decides on one attempt from addr on an account. If account is empty, the per-account limits
-// do not apply.
+// Allow decides whether a client at addr may make one attempt on the given account. If account is
+// empty, the per-account limits do not apply.
 func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	now, who, total := l.now(), Network(addr), &l.unknownTotal
 	isKnown := l.known.Has(addr)
@@ -169,10 +173,10 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Check the narrowest bucket first. An attempt that it rejects takes no token from the other
-	// buckets, so one attacker can't exhaust the overall limit. The overall bucket is checked
-	// before the account buckets and charged last, so accounts are charged at most at the overall
-	// rate.
+	// Check the per-address bucket first. An attempt that is rejected there takes no token from the
+	// other buckets, so one attacker can't exhaust the overall limit. The account buckets are
+	// charged only while the overall bucket has a token left, so they never drain faster than the
+	// overall rate. The overall bucket is charged last.
 	source := who.narrowest().String()
 	if v := l.address.take(source, "", ByAddress, source, now); !v.OK {
 		return v
@@ -182,16 +186,18 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 			return v
 		}
 	}
-	// Many networks together can exhaust the overall limit while each stays within its own rate.
-	// The second half of the overall bucket is therefore reserved for networks with few attempts.
+	// Many networks together could exhaust the overall limit while each stays within its own rate.
+	// So once the overall bucket is half empty, a much lower per-network rate applies. That saves
+	// the remaining tokens for networks that make few attempts.
 	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
 		if v := l.underPressure.take(who[0].String(), "", ByTotal, source, now); !v.OK {
 			return v
 		}
 	}
 	if account != "" && total.bucket.TokensAt(now) >= 1 {
-		// All addresses of an unknown network share one bucket, and can't take tokens from known
-		// networks. Otherwise password guessing would lock out the account's owner.
+		// Prevent an attacker who guesses passwords from locking out the account's owner. For a
+		// network outside KnownNetworks, all addresses share one bucket per account. Such networks
+		// also use a different account-wide bucket than KnownNetworks do.
 		at, among := who[0].String(), ""
 		if isKnown {
 			at, among = source, "known"
@@ -238,16 +244,17 @@ func (l *Limiter) Drain() []Flood {
 	return out
 }
 
-// key names a bucket: an address, an account, or an account at an address.
+// key identifies a token bucket. A bucket belongs to an address, an account, or a pair of account
+// and address.
 type key struct{ name, at string }
 
 type entry struct {
 	key       key
 	bucket    *rate.Limiter
 	rejected  Flood
-	lastRetry time.Time // the latest retry time suggested so far
+	lastRetry time.Time // the latest retry time that was suggested to a rejected client
 
-	idleAt time.Time // when the bucket is full again, so that the entry can be evicted
+	idleAt time.Time // when the bucket will be full again; the entry can be evicted after that
 	index  int       // position in the table's heap
 }
 
@@ -257,7 +264,9 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	}
 	e.rejected.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
 	wait := e.timeUntil(1, now)
-	if by != ByAddress { // stagger only per address: in a shared bucket, attackers could inflate every client's backoff
+	// Spread out retries only for per-address buckets. In a bucket that many addresses share,
+	// attackers could use this to increase every client's backoff.
+	if by != ByAddress {
 		return Verdict{By: by, RetryAfter: wait, Backoff: wait}
 	}
 	every := time.Duration(float64(time.Second) / float64(e.bucket.Limit()))
@@ -268,8 +277,9 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	return Verdict{By: by, RetryAfter: wait, Backoff: backoff}
 }
 
-// maxBackoff caps the staggered backoff, because the clients that were given earlier retry times
-// may never retry.
+// maxBackoff caps Verdict.Backoff. To spread out retries, each rejected client is told to wait
+// until after the clients that were rejected before it. Those clients may never retry, so a longer
+// wait could be pointless.
 const maxBackoff = 10 * time.Second
 
 // timeUntil returns how long it takes until the bucket holds n tokens.
@@ -299,13 +309,14 @@ func (f *Flood) add(other Flood) {
 	}
 }
 
-// table holds a limited number of entries, in a min-heap ordered by idleAt.
+// table holds a limited number of token buckets, in a min-heap ordered by entry.idleAt.
 type table struct {
 	rate     Rate
 	capacity int
 	byKey    map[key]*entry
 	entries  []*entry
-	overflow entry // shared by new keys while the table is full; also keeps the counts of evicted entries
+	// bucket for new keys while the table is full; also keeps evicted entries' rejection counts
+	overflow entry
 }
 
 func newTable(r Rate, capacity int) table {

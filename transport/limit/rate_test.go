@@ -181,8 +181,8 @@ func TestFloodIsOneCount(t *testing.T) {
 	}
 }
 
-// With a million distinct names, the tables stay within their size limit, no client gets a fresh
-// bucket through eviction, and every rejected attempt is counted.
+// The test uses a million distinct names. The tables must stay within their size limit, and every
+// rejected attempt must be counted. No client may get a fresh bucket because its entry was evicted.
 func TestMemoryIsBounded(t *testing.T) {
 	const entries = 100
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: entries})
@@ -287,7 +287,7 @@ func TestLimiterDefaults(t *testing.T) {
 
 // Password guessing from one address does not lock out the account at other addresses. Guessing
 // from many addresses is limited too.
-func TestNobodyIsLockedOut(t *testing.T) {
+func TestNoClientIsLockedOut(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{})
 	for range 24 * 60 {
 		attempts(l, 60, home, user("alice"))

@@ -1,10 +1,10 @@
-// Package federation maps a machine to a workload, based on the claims that an identity provider
-// makes about it.
+// Package federation decides which workload identity a machine may log in as, based on the claims
+// that an identity provider makes about the machine.
 //
 // The replicated state holds the trusted providers (issuers) and the rules that map their claims to
 // workloads (bindings). This package caches both in compiled form. An issuer is recompiled only
-// when its record changes, so it keeps the public keys that it has fetched. A record that has an
-// invalid MAC or does not compile grants nothing, and does not affect the others.
+// when its record changes, so its fetched public keys stay cached. A record that has an invalid MAC
+// or does not compile is skipped: it grants no access, and the other records still work.
 package federation
 
 import (
@@ -34,7 +34,9 @@ type Federation struct {
 	bindings compiled[Binding]
 }
 
-// compiled caches the records of one type, as of the given modification index.
+// compiled is a cache of all issuers or of all bindings, in compiled form. The index field is the
+// Raft log index at which they last changed. The cache is stale if the store reports a different
+// index.
 type compiled[T any] struct {
 	known  bool
 	index  uint64
@@ -46,7 +48,7 @@ func New(log *slog.Logger) *Federation {
 	return &Federation{fetcher: issuer.NewFetcher(time.Now, log), log: log}
 }
 
-// Close stops fetching keys.
+// Close stops the background fetches of the issuers' public keys.
 func (f *Federation) Close() { f.fetcher.Close() }
 
 // State gives access to the stored issuers and bindings.
@@ -63,7 +65,7 @@ type Issuer struct {
 	verifier *issuer.Issuer
 }
 
-// Binding maps claims of an issuer to a workload.
+// Binding is a rule that lets a machine log in as a workload if the machine's claims match.
 type Binding struct {
 	fsm.ClaimBinding
 	Compiled *policy.Condition // compiled form of Condition; nil if there is no condition
@@ -79,8 +81,8 @@ func (b *Binding) matches(claims map[string]string) bool {
 	return b.Compiled == nil || b.Compiled.Holds(claims)
 }
 
-// retainedClaims returns the claims to store with a login: iss, sub, and those that the binding
-// names.
+// retainedClaims returns the claims to store with a login: "iss", "sub", and every claim that the
+// binding refers to.
 func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
 	names := slices.Concat([]string{"iss", "sub"}, b.Carry)
 	for _, m := range b.Match {
@@ -102,7 +104,7 @@ func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
 // maxClaimBytes limits the total size of the claim names and values that are stored with one login.
 const maxClaimBytes = 8 << 10
 
-// Facts converts the claims of a login to the map that policies read.
+// Facts converts the claims of a login to a map from name to value, for use in policy evaluation.
 func Facts(claims []fsm.Claim) map[string]string {
 	facts := make(map[string]string, len(claims))
 	for _, c := range claims {
@@ -124,7 +126,8 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 	}, f.fetcher)
 }
 
-// NewProvider returns a client for the single sign-on provider. Closing f also cancels its fetches.
+// NewProvider returns a client for the single sign-on provider. The client fetches the provider's
+// public keys in the background until the Federation is closed.
 func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret secret.Bytes) (*issuer.Provider, error) {
 	return issuer.NewProvider(issuer.ProviderConfig{
 		URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local,
@@ -137,9 +140,10 @@ type Trust struct {
 	Bindings map[string]*Binding
 }
 
-// Load returns the issuers and the bindings of the state.
+// Load returns the stored issuers and bindings in compiled form.
 func (f *Federation) Load(s State) (*Trust, error) {
-	// the indexes must be read before the records
+	// Read the modification indexes before the records. If a record changes in between, the cache
+	// keeps the older index, and the next call reloads it.
 	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -209,7 +213,7 @@ type Evidence struct {
 	Chain []*x509.Certificate
 }
 
-// issuer finds the issuer that the evidence names.
+// issuer returns the trusted issuer that the JWT or certificate claims to come from, or nil.
 func (e *Evidence) issuer(issuers map[string]*Issuer) *Issuer {
 	find := func(kind, url string) *Issuer {
 		for _, t := range issuers {
@@ -231,7 +235,7 @@ func (e *Evidence) issuer(issuers map[string]*Issuer) *Issuer {
 }
 
 // Verify checks the evidence against the issuer's keys and rules. now is in Unix milliseconds. If
-// the evidence is rejected, the error is an *issuer.Refusal.
+// the evidence is rejected, the error is an *issuer.Rejection.
 func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.Assertion, error) {
 	if e.Token == nil {
 		return i.verifier.VerifySVID(e.Chain, time.UnixMilli(now))
@@ -239,9 +243,10 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
-// KeyStatus returns why the last fetch of the issuer's keys failed, and when a token with an
-// unknown key last arrived, in Unix seconds. It covers only this node, since the issuer was last
-// changed. Zero values mean none.
+// KeyStatus returns two diagnostics for an issuer. fetchFailure says why the last fetch of its
+// public keys failed. unknownKey is the time, in Unix seconds, at which a token signed with an
+// unknown key last arrived. Each is the zero value if this node has seen no such event since the
+// issuer was last changed.
 func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -251,8 +256,8 @@ func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey in
 	return "", 0
 }
 
-// Proof records the issuer, binding and claims that map a machine to a workload. After a rejection,
-// it holds what was established up to that point.
+// Proof records the issuer, binding and claims that map a machine to a workload. If the machine is
+// rejected, only the fields that were determined before the rejection are set.
 type Proof struct {
 	Issuer    *Issuer
 	Binding   *Binding
@@ -260,13 +265,14 @@ type Proof struct {
 	Claims    []fsm.Claim // claims to store with the login
 }
 
-// Prove verifies the evidence and finds the single workload that it is bound to. If a workload name
-// is given, only that workload's bindings are considered. If the evidence is rejected, the error is
-// an *issuer.Refusal. Prove may block while the issuer's keys are fetched.
+// Prove verifies a machine's JWT or certificate, and finds the single workload that the machine may
+// log in as. If a workload name is given, only that workload's bindings are considered. If the
+// evidence is rejected, the error is an *issuer.Rejection. Prove may block while the issuer's keys
+// are fetched.
 func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {
-		return nil, &issuer.Refusal{Why: issuer.NoIssuer}
+		return nil, &issuer.Rejection{Why: issuer.NoIssuer}
 	}
 	var err error
 	if out.Assertion, err = out.Issuer.Verify(ctx, e, now); err != nil {
@@ -279,14 +285,14 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 		}
 		if out.Binding != nil && out.Binding.Workload != b.Workload {
 			out.Binding = nil
-			return out, &issuer.Refusal{Why: issuer.Ambiguous}
+			return out, &issuer.Rejection{Why: issuer.Ambiguous}
 		}
 		if out.Binding == nil {
 			out.Binding = b
 		}
 	}
 	if out.Binding == nil {
-		return out, &issuer.Refusal{Why: issuer.NoBinding}
+		return out, &issuer.Rejection{Why: issuer.NoBinding}
 	}
 	out.Claims = out.Binding.retainedClaims(out.Assertion.Claims)
 	size := 0
@@ -294,14 +300,15 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 		size += len(c.Name) + len(c.Value)
 	}
 	if len(out.Claims) > fsm.MaxTokenClaims || size > maxClaimBytes {
-		return out, &issuer.Refusal{Why: issuer.Oversize}
+		return out, &issuer.Rejection{Why: issuer.Oversize}
 	}
 	return out, nil
 }
 
-// BindingStillMatches reports whether a login's binding still accepts its claims, and returns the
-// read set of that decision. The state machine itself revokes the logins of a deleted issuer or
-// binding.
+// BindingStillMatches reports whether a token's claims still satisfy the binding (the login rule)
+// that the token was issued under. It also returns the stored objects that the result depends on.
+// Deleting an issuer or binding needs no such check, because the state machine then revokes the
+// affected tokens.
 func (f *Federation) BindingStillMatches(s State, t *fsm.Token) (bool, []fsm.Read, error) {
 	reads := []fsm.Read{
 		{Object: fsm.ObjIssuer(t.Issuer), Index: s.Store.Index(fsm.ObjIssuer(t.Issuer))},

@@ -3,9 +3,9 @@
 //
 //	unpublished ── Published ──▶ waiting ── Notice ──▶ signing ── the next key signs ──▶ retired ── Notice ──▶ dropped
 //
-// Verifiers read the keys from static files, which the cluster can't update. A rotation therefore
-// advances when a key is published, not on a timer. If publishing stops, the key that verifiers
-// already know keeps signing.
+// Verifiers read the public keys from static files, which the cluster can't update itself. A
+// rotation therefore advances only after the new key is reported as published, not on a timer. If
+// publishing stops, the cluster keeps signing with the key that verifiers already know.
 package idtoken
 
 import (
@@ -26,16 +26,17 @@ import (
 // The key rotation schedule.
 const (
 	Notice = 24 * time.Hour      // how long a key is published before it starts signing, and after it stops
-	Period = 30 * 24 * time.Hour // the next key is due when a key has signed for this long
+	Period = 30 * 24 * time.Hour // how long a key signs before a new key should be generated
 )
 
-// Keys are the keys of the provider, oldest first. There is at least one. All times are Unix
-// milliseconds.
+// Keys are the cluster's keys for signing ID tokens, oldest first. There is at least one. All times
+// are Unix milliseconds.
 type Keys []fsm.IDKey
 
-// NewKey generates an RSA key, because RS256 is the only algorithm that OpenID Connect requires
-// (Discovery 1.0, section 3). The private key is encrypted with the given generation of the audit
-// key, which is rotated together with the root key.
+// NewKey generates a signing key. It uses RSA, because RS256 is the only algorithm that OpenID
+// Connect requires (Discovery 1.0, section 3). The private key is encrypted with the given
+// generation (version) of the cluster's audit key. The audit key is rotated together with the root
+// key.
 func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 	pair, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -57,8 +58,9 @@ func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 
 func keyAAD(k fsm.IDKey) []byte { return []byte("hizo/id-token/key/v1/" + k.ID) }
 
-// Signing returns the index of the signing key, or -1 if none is published. The oldest key signs
-// even before its SignsFrom, because cluster time can be corrected backwards.
+// Signing returns the index of the key that signs at the given time, or -1 if no key is published.
+// The oldest key may sign even before its SignsFrom time, so that signing still works if the
+// cluster's clock is set back.
 func (keys Keys) Signing(now int64) int {
 	for i, k := range slices.Backward(keys) {
 		if k.SignsFrom != 0 && (k.SignsFrom <= now || i == 0) {
@@ -84,8 +86,8 @@ func (keys Keys) State(i int, now int64) string {
 // Due reports whether the newest key has signed for Period, so that a new key should be generated.
 func (keys Keys) Due(now int64) bool { return hasSigned(keys[len(keys)-1], Period, now) }
 
-// Needed returns the keys that must still be published: all except those that were retired at least
-// Notice ago.
+// Needed returns the keys that verifiers must still be able to fetch. It omits keys that have been
+// retired for at least the Notice period.
 func (keys Keys) Needed(now int64) Keys {
 	for len(keys) > 1 && hasSigned(keys[1], Notice, now) {
 		keys = keys[1:]
@@ -97,8 +99,8 @@ func hasSigned(k fsm.IDKey, d time.Duration, now int64) bool {
 	return k.SignsFrom != 0 && now >= k.SignsFrom+d.Milliseconds()
 }
 
-// Published records that verifiers can read the keys with these IDs. The first key starts signing
-// at once, because there is no other; later keys wait for Notice.
+// Published records that verifiers can now read the keys with these IDs. The very first key starts
+// signing at once, because no other key exists. Later keys start signing after the Notice period.
 func (keys Keys) Published(ids []string, now int64) {
 	for i := range keys {
 		if k := &keys[i]; k.SignsFrom == 0 && slices.Contains(ids, k.ID) {

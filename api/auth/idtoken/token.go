@@ -26,7 +26,7 @@ type Claims struct {
 	Principal string `json:"principal"`
 }
 
-// Sign returns a JWT in the compact form.
+// Sign signs the claims with key k, and returns the JWT in compact serialization.
 func Sign(ring *keyring.Keyring, k fsm.IDKey, c Claims) (secret.Bytes, error) {
 	der, err := ring.Open(keyring.Audit, k.Generation, k.Private, keyAAD(k))
 	if err != nil {
@@ -55,7 +55,8 @@ func Sign(ring *keyring.Keyring, k fsm.IDKey, c Claims) (secret.Bytes, error) {
 }
 
 // Documents returns the discovery document (OpenID Connect Discovery 1.0, section 3) and the JWKS
-// (RFC 7517, section 5). The document names no authorization endpoint, because there is none.
+// (RFC 7517, section 5). The discovery document omits the authorization endpoint, because Hizo has
+// none.
 func Documents(p fsm.IDProvider) (discovery, jwks []byte, err error) {
 	var set jose.JSONWebKeySet
 	for _, k := range p.Keys {

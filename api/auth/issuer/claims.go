@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Limits on the claims of one assertion.
+// Limits on the claims of one token.
 const (
 	maxDepth  = 6
 	maxClaims = 256
@@ -25,7 +25,8 @@ const (
 //	"groups": ["a", "b"]                groups = ["a","b"]
 //	"none": null                        absent
 //
-// If two claims would get the same name, the whole assertion is malformed.
+// If two claims would have the same name after flattening, the whole assertion is rejected as
+// malformed.
 type Claims map[string]string
 
 // registeredClaims are the claims that decide whether an assertion is valid (RFC 7519, section
@@ -41,18 +42,18 @@ type registeredClaims struct {
 func parseClaims(payload []byte) (Claims, registeredClaims, error) {
 	r := &claimReader{claims: make(Claims)}
 	if !utf8.Valid(payload) {
-		return nil, registeredClaims{}, refuse(Malformed)
+		return nil, registeredClaims{}, reject(Malformed)
 	}
 	r.dec = json.NewDecoder(bytes.NewReader(payload))
 	r.dec.UseNumber()
 	if t, err := r.dec.Token(); err != nil || t != json.Delim('{') {
-		return nil, registeredClaims{}, refuse(Malformed)
+		return nil, registeredClaims{}, reject(Malformed)
 	}
 	if !r.object("", 1) {
-		return nil, registeredClaims{}, refuse(Malformed)
+		return nil, registeredClaims{}, reject(Malformed)
 	}
 	if _, err := r.dec.Token(); err != io.EOF {
-		return nil, registeredClaims{}, refuse(Malformed)
+		return nil, registeredClaims{}, reject(Malformed)
 	}
 	return r.claims, r.registeredClaims, nil
 }
@@ -126,10 +127,10 @@ func (r *claimReader) member(name string, depth int) bool {
 	case bool:
 		return !isRegisteredClaim(name) && r.set(name, strconv.FormatBool(t))
 	}
-	return !isRegisteredClaim(name) // JSON null
+	return !isRegisteredClaim(name) // the value is JSON null, which a registered claim must not be
 }
 
-// isRegisteredClaim reports whether RFC 7519, section 4.1, defines the claim and its type.
+// isRegisteredClaim reports whether name is one of the standard JWT claims (RFC 7519, section 4.1).
 func isRegisteredClaim(name string) bool {
 	switch name {
 	case "iss", "sub", "aud", "exp", "nbf", "iat", "jti":
@@ -192,7 +193,7 @@ func (r *claimReader) elements(out *bytes.Buffer, depth int) bool {
 		switch t := t.(type) {
 		case json.Delim:
 			if t == '{' || !r.elements(out, depth+1) {
-				return false // no known issuer puts objects into arrays
+				return false // objects inside arrays are not supported; no known issuer uses them
 			}
 		case string:
 			out.WriteString(quote(t))

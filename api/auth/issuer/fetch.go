@@ -26,9 +26,10 @@ import (
 const (
 	fetchTimeout = 5 * time.Second  // total time to fetch the discovery document and the keys
 	minInterval  = 10 * time.Second // minimum time between the starts of two fetches
-	// age at which keys are refetched in the background, while logins use the cached keys
+	// Keys older than freshFor are refetched in the background. Logins use the cached keys
+	// meanwhile.
 	freshFor     = 15 * time.Minute
-	staleAfter   = 12 * time.Hour // age at which cached keys are dropped, because the issuer may have revoked one
+	staleAfter   = 12 * time.Hour // older cached keys are dropped, because the issuer may have revoked them
 	maxWaiting   = 16             // maximum number of logins that wait for one fetch; further logins are rejected
 	maxRedirects = 3
 )
@@ -45,8 +46,8 @@ type Fetcher struct {
 	wg     sync.WaitGroup
 }
 
-// NewFetcher returns a Fetcher, which the caller must close. clock is this node's clock, not
-// cluster time.
+// NewFetcher returns a Fetcher, which the caller must close. The clock argument must return this
+// node's local time, not the cluster's replicated time.
 func NewFetcher(clock func() time.Time, log *slog.Logger) *Fetcher {
 	f := &Fetcher{log: log, clock: clock}
 	f.ctx, f.stop = context.WithCancel(context.Background())
@@ -80,12 +81,12 @@ type remote struct {
 
 	mu           sync.Mutex
 	keys         keySet
-	fetched      time.Time // when keys were fetched
+	fetched      time.Time // time of the last successful fetch
 	begun        time.Time // when the last fetch began
-	failure      string    // reasonOf the last fetch's error; empty if the fetch succeeded
+	failure      string    // why the last fetch failed (see reasonOf); empty if it succeeded
 	flight       chan struct{}
 	waiting      int
-	ssoEndpoints endpoints // endpoints from the last discovery document
+	ssoEndpoints endpoints // single sign-on URLs from the last OIDC discovery document
 }
 
 func newRemote(c Config, f *Fetcher) (*remote, error) {
@@ -103,8 +104,8 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 	return &remote{conf: c, fetcher: f, client: &http.Client{
 		Timeout: fetchTimeout,
 		Transport: &http.Transport{
-			// No proxy, because a proxy would resolve names itself, and denyLocalAddr could not
-			// check the addresses.
+			// Do not use an HTTP proxy. A proxy resolves host names itself, so denyLocalAddr could
+			// not check the resulting addresses.
 			DialContext: dialer.DialContext, TLSClientConfig: conf, ForceAttemptHTTP2: true, DisableKeepAlives: true,
 			TLSHandshakeTimeout: fetchTimeout, ResponseHeaderTimeout: fetchTimeout, MaxResponseHeaderBytes: 16 << 10,
 		},
@@ -134,8 +135,8 @@ func (e statusError) Error() string {
 	return text
 }
 
-// FetchFailure returns why the last fetch of the keys failed, or "" if none has been made or it
-// succeeded. It contains no text from the issuer's server.
+// FetchFailure returns why the last fetch of the keys failed. It returns "" if that fetch succeeded
+// or there has been no fetch. The result never contains text that the issuer's server sent.
 func (i *Issuer) FetchFailure() string {
 	r, ok := i.keys.(*remote)
 	if !ok {
@@ -184,7 +185,8 @@ func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error
 	}
 }
 
-// refresh waits for a new fetch, if the limits allow one.
+// refresh fetches the keys again and waits for the result. It does nothing if the rate limit on
+// fetches is reached.
 func (r *remote) refresh(ctx context.Context) {
 	_, _ = r.find(ctx, "\xff") // force a cache miss: no key has this ID, because it is not valid UTF-8
 }
@@ -219,19 +221,19 @@ func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) 
 	}
 	switch {
 	case r.flight == nil && !due && r.failure != "":
-		return nil, nil, refuse(NoKeys)
+		return nil, nil, reject(NoKeys)
 	case r.flight == nil && !due:
-		return nil, nil, refuse(UnknownKey)
+		return nil, nil, reject(UnknownKey)
 	case r.waiting >= maxWaiting:
-		return nil, nil, refuse(NoKeys)
+		return nil, nil, reject(NoKeys)
 	case r.flight == nil && !r.fetch(now):
-		return nil, nil, refuse(NoKeys)
+		return nil, nil, reject(NoKeys)
 	}
 	r.waiting++
 	return nil, r.flight, nil
 }
 
-// fetch starts a fetch. The caller holds the lock.
+// fetch starts fetching the keys in the background. The caller must hold r.mu.
 func (r *remote) fetch(now time.Time) bool {
 	flight := make(chan struct{})
 	started := r.fetcher.start(func() {
@@ -282,7 +284,8 @@ func reasonOf(err error) string {
 func (r *remote) load(ctx context.Context) (keySet, error) {
 	from := r.conf.KeysURL
 	if from == "" {
-		// OpenID Connect Discovery 1.0, section 4.
+		// Get the URL of the keys from the discovery document (OpenID Connect Discovery 1.0,
+		// section 4).
 		data, err := r.get(ctx, strings.TrimSuffix(r.conf.URL, "/")+"/.well-known/openid-configuration",
 			"application/json")
 		if err != nil {
@@ -297,12 +300,14 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 		}
 		from = doc.Keys
 		var ssoEndpoints endpoints
-		_ = json.Unmarshal(data, &ssoEndpoints) // the SSO endpoints are optional for workload issuers
+		// errors are ignored: only single sign-on needs these endpoints
+		_ = json.Unmarshal(data, &ssoEndpoints)
 		r.mu.Lock()
 		r.ssoEndpoints = ssoEndpoints
 		r.mu.Unlock()
 	}
-	// A Kubernetes API server serves its keys only with the media type of RFC 7517, section 8.5.
+	// A Kubernetes API server returns its keys only if the request accepts the JWKS media type (RFC
+	// 7517, section 8.5).
 	data, err := r.get(ctx, from, "application/jwk-set+json, application/json")
 	if err != nil {
 		return nil, err

@@ -184,8 +184,8 @@ func TestWaitingIsBounded(t *testing.T) {
 	}
 }
 
-// TestFetchRefuses lists the responses and addresses from which keys are not accepted.
-func TestFetchRefuses(t *testing.T) {
+// TestFetchRejects lists the responses and addresses from which keys are not accepted.
+func TestFetchRejects(t *testing.T) {
 	elsewhere := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		t.Error("the redirect was followed")
 	}))

@@ -37,7 +37,7 @@ func FuzzParse(f *testing.F) {
 		}
 		if err != nil {
 			if _, ok := issuer.Reason(err); !ok {
-				t.Fatalf("refused without a reason: %v", err)
+				t.Fatalf("rejected without a reason: %v", err)
 			}
 		}
 	})
@@ -60,7 +60,7 @@ func FuzzClaims(f *testing.F) {
 		}
 		var plain map[string]any
 		if err := json.Unmarshal(payload, &plain); err != nil {
-			t.Fatalf("took what encoding/json refuses: %v", err)
+			t.Fatalf("took what encoding/json rejects: %v", err)
 		}
 		_, iss := token.From()
 		if want, _ := plain["iss"].(string); iss != want {

@@ -15,7 +15,7 @@ const (
 )
 
 // verify verifies an ID token and returns its subject (OpenID Connect Core 1.0, section 3.1.3.7).
-// The device flow uses no nonce.
+// The nonce argument is empty in the OAuth device flow.
 func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time) (string, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {
@@ -31,15 +31,15 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 	party, named := t.claims["azp"]
 	switch {
 	case s.issuer != p.conf.URL:
-		return "", refuse(OtherIssuer)
+		return "", reject(OtherIssuer)
 	case !slices.Contains(s.audience, p.conf.ClientID), (named || len(s.audience) > 1) && party != p.conf.ClientID:
-		return "", refuse(OtherAudience)
+		return "", reject(OtherAudience)
 	case t.claims["nonce"] != nonce:
-		return "", refuse(OtherNonce)
+		return "", reject(OtherNonce)
 	case s.subject == "":
-		return "", refuse(NoSubject)
+		return "", reject(NoSubject)
 	case s.iat.IsZero() || len(s.subject) > maxSubject:
-		return "", refuse(Malformed)
+		return "", reject(Malformed)
 	}
 	if err := p.verifier.checkTimes(s, now); err != nil {
 		return "", err
@@ -52,14 +52,14 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 func parseIDClaims(payload []byte) (Claims, registeredClaims, error) {
 	dec := json.NewDecoder(bytes.NewReader(payload))
 	if t, _ := dec.Token(); t != json.Delim('{') || !json.Valid(payload) {
-		return nil, registeredClaims{}, refuse(Malformed)
+		return nil, registeredClaims{}, reject(Malformed)
 	}
 	var kept [][]byte
 	for dec.More() {
 		t, err := dec.Token()
 		var value json.RawMessage
 		if err != nil || dec.Decode(&value) != nil {
-			return nil, registeredClaims{}, refuse(Malformed)
+			return nil, registeredClaims{}, reject(Malformed)
 		}
 		if name, _ := t.(string); isRegisteredClaim(name) || name == "azp" || name == "nonce" {
 			kept = append(kept, append([]byte(quote(name)+":"), value...))

@@ -4,8 +4,8 @@
 //
 // A token can't choose how it is verified. The configuration says which algorithms are allowed. The
 // keys come from the issuer's own key set, which is configured or fetched over verified TLS. Keys,
-// certificates and addresses in the header of a token are ignored. All unauthenticated input has a
-// size limit before it is decoded.
+// certificates and URLs in the header of a token are ignored. The size of all unauthenticated input
+// is checked before it is decoded.
 //
 // The package stores nothing. After a restart, it fetches the keys again.
 package issuer
@@ -32,7 +32,7 @@ const (
 	SPIFFE = "spiffe"
 )
 
-// Leeway is how much the clock of an issuer may differ from cluster time.
+// Leeway is the maximum allowed clock skew between an issuer and the cluster.
 const Leeway = 30 * time.Second
 
 // Limits of the configuration of an issuer.
@@ -45,12 +45,13 @@ const (
 	MaxAge       = 366 * 24 * time.Hour
 )
 
-// DefaultMaxAge is how old an assertion may be, unless its issuer is configured otherwise. A
-// kubelet renews a token shortly after its 24th hour at the latest, so a day would be too short.
+// DefaultMaxAge is the default for the maximum age of a token. It is a little over a day, because a
+// kubelet may keep a token for slightly more than 24 hours before it renews the token.
 const DefaultMaxAge = 25 * time.Hour
 
-// Algorithms returns the signature algorithms that can be allowed (RFC 7518, section 3.1, and RFC
-// 8037). It excludes "none", and the HMAC algorithms, with which any verifier could also sign.
+// Algorithms returns the signature algorithms that an issuer may be configured with (RFC 7518,
+// section 3.1, and RFC 8037). It excludes "none". It also excludes the HMAC algorithms, because
+// their verification key can also create signatures.
 func Algorithms() []string {
 	return []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 }
@@ -61,13 +62,13 @@ func DefaultAlgorithms() []string { return []string{"RS256", "ES256"} }
 // Config describes an issuer.
 type Config struct {
 	Kind       string
-	URL        string // the exact iss claim; for SPIFFE, the trust domain: "spiffe://example.org"
+	URL        string // exact value of the iss claim, or a SPIFFE trust domain such as "spiffe://example.org"
 	Audiences  []string
 	Algorithms []string
-	Keys       []byte // static JWKS, or trust bundle as JSON or PEM; if empty, keys are fetched
+	Keys       []byte // a static JWKS, or a SPIFFE trust bundle (JSON or PEM); if empty, keys are fetched
 	KeysURL    string // URL of the JWKS; if empty, it is found by OIDC discovery
-	CA         []byte // PEM CA certificates for TLS to the issuer; if empty, the system's are used
-	Local      bool   // keys may be fetched from this machine and its local network
+	CA         []byte // PEM CA certificates for TLS to the issuer; if empty, the system roots are used
+	Local      bool   // allow fetching keys from loopback, link-local and similar addresses
 	MaxAge     time.Duration
 }
 
@@ -87,11 +88,12 @@ type Issuer struct {
 	keys       keySource
 	domain     spiffeid.TrustDomain // set only for a SPIFFE issuer
 	bundle     *spiffebundle.Bundle // set only for a SPIFFE issuer
-	unknownKey atomic.Int64         // see LastUnknownKey
+	unknownKey atomic.Int64         // when a token with an unknown key was last rejected, in Unix seconds
 }
 
-// LastUnknownKey returns when this Issuer last rejected a token with an unknown key, in Unix
-// seconds, or 0. Anyone can send such a token, so this is only a hint.
+// LastUnknownKey returns when this Issuer last rejected a token that was signed with an unknown
+// key, in Unix seconds, or 0 if never. Anyone can send such a token, so it does not prove that the
+// issuer has changed its keys.
 func (i *Issuer) LastUnknownKey() int64 { return i.unknownKey.Load() }
 
 // keySource finds the keys that may have signed a token. kid is empty if the token names no key.
@@ -169,8 +171,8 @@ func (c *Config) check() error {
 	return nil
 }
 
-// checkURL accepts only https URLs without user information or a fragment. An issuer's URL must not
-// have a query either, so that it has only one spelling.
+// checkURL accepts only https URLs without user information or a fragment. The URL that identifies
+// the issuer must not have a query either, so that there is only one way to write it.
 func checkURL(field, text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "https" || u.Host == "" || len(text) > MaxURL || !printable(text) {
@@ -191,22 +193,24 @@ func printable(s string) bool {
 	return true
 }
 
-// Assertion is a verified statement of an issuer about a machine.
+// Assertion is the content of a verified token or certificate: what an issuer states about a
+// machine.
 type Assertion struct {
 	Claims  Claims
 	Expires time.Time
-	// Issued is the earliest cluster time at which the assertion can have been issued. It is zero
-	// for a certificate.
+	// Issued is the earliest time at which the token may have been issued, allowing for clock skew.
+	// It is zero for a certificate.
 	Issued time.Time
 	// ID is unique among the assertions of an issuer. The cluster stores the IDs of single-use
 	// assertions to prevent replay.
 	ID [sha256.Size]byte
 }
 
-// Refusal is the error for a rejected assertion. Its text never quotes the assertion.
-type Refusal struct{ Why Why }
+// Rejection is the error for an invalid assertion. Its text never quotes the assertion.
+type Rejection struct{ Why Why }
 
-// Why is the reason for a Refusal. It appears in audit records, so it comes from a fixed set.
+// Why is the reason for a Rejection. It is written to audit records, so it is always one of a fixed
+// set of texts.
 type Why string
 
 // Reasons for rejecting an assertion.
@@ -229,13 +233,13 @@ const (
 	Ambiguous     Why = "bindings of several workloads match"
 )
 
-func (r *Refusal) Error() string { return "assertion refused: " + string(r.Why) }
+func (r *Rejection) Error() string { return "assertion rejected: " + string(r.Why) }
 
-func refuse(why Why) error { return &Refusal{Why: why} }
+func reject(why Why) error { return &Rejection{Why: why} }
 
-// Reason returns the reason of a Refusal, and false for any other error.
+// Reason returns the reason of a Rejection, and false for any other error.
 func Reason(err error) (Why, bool) {
-	if r, ok := errors.AsType[*Refusal](err); ok {
+	if r, ok := errors.AsType[*Rejection](err); ok {
 		return r.Why, true
 	}
 	return "", false

@@ -90,8 +90,8 @@ func TestTokensOfKnownSystems(t *testing.T) {
 	}
 }
 
-// TestRefusals lists the tokens that must be rejected, each with its expected reason.
-func TestRefusals(t *testing.T) {
+// TestRejections lists the tokens that must be rejected, each with its expected reason.
+func TestRejections(t *testing.T) {
 	ci := issuertest.New(t)
 	other := issuertest.New(t)
 	other.Rotate("rsa-1", true) // a different key under a known key ID
@@ -161,7 +161,7 @@ func TestRefusals(t *testing.T) {
 		"issuer with a slash more":   {ci.Sign(claims(map[string]any{"iss": ci.URL + "/"})), issuer.OtherIssuer},
 		"issuer as a list":           {ci.Sign(claims(map[string]any{"iss": []string{ci.URL}})), issuer.Malformed},
 		"a SPIFFE ID as its subject": {ci.Sign(claims(map[string]any{"sub": "spiffe://example.org/train"})), ""},
-		// the known key with this ID has a different algorithm
+		// The key ID is known, but the trusted key with that ID uses a different algorithm.
 		"another key, known kid":     {other.Sign(claims(nil)), issuer.UnknownKey},
 		"another RSA key, known kid": {signRSA(t, "rsa-1", payload(claims(nil))), issuer.Signature},
 		"unknown kid":                {signRSA(t, "rsa-2", payload(claims(nil))), issuer.UnknownKey},

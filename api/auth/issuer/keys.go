@@ -15,7 +15,7 @@ import (
 const (
 	maxKeys    = 64
 	minRSABits = 2048
-	maxRSABits = 8192 // larger keys make it expensive to verify untrusted tokens
+	maxRSABits = 8192 // larger keys would make verifying untrusted tokens too expensive
 )
 
 // keySet holds the usable keys of an issuer.
@@ -37,7 +37,7 @@ func parseKeySet(data []byte) (keySet, error) {
 	for _, raw := range doc.Keys {
 		var k jose.JSONWebKey
 		if err := k.UnmarshalJSON(raw); err != nil {
-			continue // unsupported key type
+			continue // skip keys of an unsupported type
 		}
 		if _, symmetric := k.Key.([]byte); !symmetric && !k.IsPublic() {
 			return nil, configError("keys", "hold a private key: publish public ones only, and replace this one")
@@ -90,5 +90,5 @@ func (s staticKeys) find(_ context.Context, kid string) ([]jose.JSONWebKey, erro
 	if keys := keySet(s).withKeyID(kid); len(keys) > 0 {
 		return keys, nil
 	}
-	return nil, refuse(UnknownKey)
+	return nil, reject(UnknownKey)
 }

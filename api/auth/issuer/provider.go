@@ -15,30 +15,32 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Reasons for rejecting a single sign-on login, in addition to those for any token.
+// Reasons for rejecting a single sign-on login. The general reasons for rejecting a token also
+// apply.
 const (
 	Unavailable  Why = "the identity provider does not respond"
 	WrongClient  Why = "the identity provider does not accept the client id or secret for this kind of login"
-	Denied       Why = "the identity provider has refused the login"
+	Denied       Why = "the identity provider has rejected the login"
 	NoDeviceCode Why = "the identity provider offers no device code"
 	OtherNonce   Why = "the ID token belongs to another login"
-	Pending      Why = "the person has not decided yet"
+	Pending      Why = "the user has not decided yet"
 	SlowDown     Why = "the identity provider wants to be asked less often"
 )
 
-// ProviderConfig describes an OpenID provider for single sign-on, and the cluster's OAuth client at
-// it.
+// ProviderConfig describes an OpenID provider for single sign-on, and the OAuth client that is
+// registered there for the cluster.
 type ProviderConfig struct {
 	URL          string // exact value of the iss claim
 	ClientID     string
-	ClientSecret secret.Bytes // empty for a public client
-	CA           []byte       // see Config.CA
-	Local        bool
+	ClientSecret secret.Bytes // empty for a public OAuth client, which has no secret
+	// PEM CA certificates for TLS to the provider; if empty, the system roots are used
+	CA    []byte
+	Local bool
 }
 
 // Provider is an OpenID Connect client that authenticates users. It stores no tokens and never
-// retries a request. Errors from the provider become a *Refusal, which does not quote them. It is
-// safe for concurrent use.
+// retries a request. It reports the identity provider's errors as a *Rejection, without their
+// original text. It is safe for concurrent use.
 type Provider struct {
 	conf     ProviderConfig
 	verifier *Issuer
@@ -53,7 +55,8 @@ type endpoints struct {
 	AuthMethods   []string `json:"token_endpoint_auth_methods_supported"`
 }
 
-// NewProvider checks a configuration without using the network. The error is a *ConfigError.
+// NewProvider validates the configuration and returns a Provider, without using the network. Any
+// error is a *ConfigError.
 func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 	if c.ClientID == "" || len(c.ClientID) > MaxAudience || !printable(c.ClientID) {
 		return nil, configError("client_id", "is printable text of 1 to %d bytes", MaxAudience)
@@ -91,7 +94,7 @@ func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
 		e, _ = p.remote.discovered()
 	}
 	if checkURL("", e.Authorization) != nil || checkURL("", e.Token) != nil {
-		return e, refuse(Unavailable)
+		return e, reject(Unavailable)
 	}
 	return e, nil
 }
@@ -122,7 +125,8 @@ func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, er
 	return e.Authorization + "?" + query, nil
 }
 
-// Redeem exchanges an authorization code, and returns the user's subject. now is cluster time.
+// Redeem exchanges an authorization code for an ID token, and returns the token's subject, which
+// identifies the user. The now argument is the cluster's current time.
 func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
 	form := url.Values{
 		"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL},
@@ -134,20 +138,20 @@ func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time
 // DeviceCode is a device authorization response (RFC 8628, section 3.2).
 type DeviceCode struct {
 	Code     string `json:"device_code"` // at most 2 KiB
-	UserCode string `json:"user_code"`   // contains only printable characters, as does the URL field
+	UserCode string `json:"user_code"`   // UserCode and URL contain only printable characters
 	URL      string `json:"verification_uri"`
 	Lifetime int64  `json:"expires_in"` // seconds, at least 1
 	Interval int64  `json:"interval"`   // seconds between two polls, 1 to 60
 }
 
-// BeginDevice asks for a device code.
+// BeginDevice starts the OAuth device flow by requesting a device code from the provider.
 func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	e, err := p.endpoints(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if checkURL("", e.Device) != nil {
-		return nil, refuse(NoDeviceCode)
+		return nil, reject(NoDeviceCode)
 	}
 	d := &DeviceCode{Interval: 5}
 	if err := p.post(ctx, e, e.Device, url.Values{"scope": {"openid"}}, d); err != nil {
@@ -155,14 +159,15 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	}
 	if d.Code == "" || len(d.Code) > 2<<10 || d.Lifetime < 1 || checkURL("", d.URL) != nil ||
 		d.UserCode == "" || len(d.UserCode) > 64 || !printable(strings.ReplaceAll(d.UserCode, " ", "")) {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	d.Interval = min(max(d.Interval, 1), 60)
 	return d, nil
 }
 
-// PollDevice polls once for the user's approval, and returns the subject (RFC 8628, section 3.4).
-// After Pending, SlowDown or Unavailable, poll again later.
+// PollDevice asks the provider once whether the user has approved the login, and if so returns the
+// user's subject (RFC 8628, section 3.4). If the error's reason is Pending, SlowDown or
+// Unavailable, the caller should poll again later.
 func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
 	return p.subject(ctx, url.Values{
 		"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code},
@@ -183,8 +188,8 @@ func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, 
 	return p.verify(ctx, response.IDToken, nonce, now)
 }
 
-// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It follows no
-// redirect, which would send the form again.
+// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It does not follow
+// redirects, because that would send the form a second time.
 func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Values, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -197,7 +202,7 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, strings.NewReader(form.Encode()))
 	if err != nil {
-		return refuse(Malformed)
+		return reject(Malformed)
 	}
 	req.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"application/json"}}
 	if password != "" && !inForm {
@@ -205,20 +210,20 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 	}
 	resp, err := p.remote.client.Transport.RoundTrip(req)
 	if err != nil {
-		return refuse(Unavailable)
+		return reject(Unavailable)
 	}
 	defer resp.Body.Close()
 	data, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIDToken))
 	defer clear(data)
 	switch {
 	case err != nil || resp.StatusCode >= http.StatusInternalServerError:
-		return refuse(Unavailable)
+		return reject(Unavailable)
 	case resp.StatusCode == http.StatusTooManyRequests:
-		return refuse(SlowDown)
+		return reject(SlowDown)
 	case resp.StatusCode != http.StatusOK:
-		return refuse(oauthError(data))
+		return reject(oauthError(data))
 	case json.Unmarshal(data, out) != nil:
-		return refuse(Malformed)
+		return reject(Malformed)
 	}
 	return nil
 }
@@ -226,7 +231,7 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 // oauthError reads an error response (RFC 6749, section 5.2, and RFC 8628, section 3.5).
 func oauthError(data []byte) Why {
 	var response struct{ Error string }
-	_ = json.Unmarshal(data, &response) // a malformed body counts as Denied
+	_ = json.Unmarshal(data, &response) // a malformed body results in the default reason, Denied
 	switch response.Error {
 	case "authorization_pending":
 		return Pending

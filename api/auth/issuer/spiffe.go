@@ -13,7 +13,8 @@ import (
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 )
 
-// Claims that are derived from the SPIFFE ID in sub, for both X.509-SVIDs and JWT-SVIDs.
+// Names of the claims that are derived from the subject's SPIFFE ID, for both X.509-SVIDs and
+// JWT-SVIDs.
 const (
 	ClaimTrustDomain = "spiffe.trust_domain"
 	ClaimPath        = "spiffe.path"
@@ -22,8 +23,9 @@ const (
 // maxChain bounds the length of a client's certificate chain.
 const maxChain = 8
 
-// trustBundle reads the bundle of a trust domain: the SPIFFE format (SPIFFE Trust Domain and
-// Bundle, section 4) or, for X.509-SVIDs alone, certificates in PEM.
+// trustBundle parses the configured bundle of a trust domain. The bundle is either in the SPIFFE
+// format (SPIFFE Trust Domain and Bundle, section 4) or a list of PEM certificates. A PEM bundle
+// can verify only X.509-SVIDs.
 func (i *Issuer) trustBundle() error {
 	domain, err := spiffeid.TrustDomainFromString(i.conf.URL)
 	if err != nil || domain.IDString() != i.conf.URL {
@@ -56,7 +58,7 @@ func (i *Issuer) trustBundle() error {
 	return nil
 }
 
-// trustDomainOf returns the trust domain of a SPIFFE ID, in the form of an issuer's URL.
+// trustDomainOf returns the trust domain of a SPIFFE ID, in the form "spiffe://example.org".
 func trustDomainOf(subject string) (string, bool) {
 	id, err := spiffeid.FromString(subject)
 	if err != nil {
@@ -65,8 +67,8 @@ func trustDomainOf(subject string) (string, bool) {
 	return id.TrustDomain().IDString(), true
 }
 
-// TrustDomain returns the trust domain of a certificate that claims to be an X.509-SVID, in the
-// form of an issuer's URL. Nothing is verified.
+// TrustDomain returns the trust domain that an X.509-SVID names, in the form
+// "spiffe://example.org". It does not verify the certificate.
 func TrustDomain(cert *x509.Certificate) (string, bool) {
 	id, err := x509svid.IDFromCert(cert)
 	if err != nil {
@@ -79,15 +81,16 @@ func TrustDomain(cert *x509.Certificate) (string, bool) {
 // have proven possession of the private key. now is cluster time.
 func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertion, error) {
 	if i.bundle == nil {
-		return nil, refuse(OtherIssuer)
+		return nil, reject(OtherIssuer)
 	}
 	if len(chain) == 0 || len(chain) > maxChain {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
-	// The bundle belongs to one trust domain and is not valid for any other.
+	// Verify also rejects a certificate from another trust domain, because i.bundle belongs to the
+	// issuer's trust domain only.
 	id, _, err := x509svid.Verify(chain, i.bundle, x509svid.WithTime(now))
 	if err != nil {
-		return nil, refuse(Chain)
+		return nil, reject(Chain)
 	}
 	claims := Claims{"sub": id.String()}
 	withSPIFFE(claims)

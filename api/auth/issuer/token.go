@@ -18,7 +18,7 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// MaxToken bounds a token in bytes.
+// MaxToken is the maximum size of a token in bytes.
 const MaxToken = 16 << 10
 
 // tokenAlphabet is base64url (RFC 4648, section 5) and the dot.
@@ -31,7 +31,7 @@ const maxCandidates = 4
 // Token is a parsed JWT that has not been verified.
 type Token struct {
 	jws              *jose.JSONWebSignature
-	signed           string // header ‖ "." ‖ payload: what the signature covers
+	signed           string // the text that the signature covers: header + "." + payload
 	kid              string
 	algorithm        string
 	registeredClaims registeredClaims
@@ -43,16 +43,16 @@ func Parse(text string) (*Token, error) { return parse(text, MaxToken, parseClai
 
 func parse(text string, maxBytes int, readClaims func([]byte) (Claims, registeredClaims, error)) (*Token, error) {
 	if len(text) > maxBytes {
-		return nil, refuse(Oversize)
+		return nil, reject(Oversize)
 	}
-	// Reject other characters: base64 decoders skip line breaks, so one token could have many
-	// encodings.
+	// Reject characters outside the token alphabet. Base64 decoders skip line breaks, so the same
+	// token could otherwise be written in many ways.
 	if strings.ContainsFunc(text, func(r rune) bool { return !strings.ContainsRune(tokenAlphabet, r) }) {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	header, rest, ok := strings.Cut(text, ".")
 	if !ok {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	fields, err := parseHeader(header)
 	if err != nil {
@@ -60,24 +60,26 @@ func parse(text string, maxBytes int, readClaims func([]byte) (Claims, registere
 	}
 	last := strings.LastIndexByte(rest, '.')
 	if last < 0 {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	if _, err := base64.RawURLEncoding.Strict().DecodeString(rest[:last]); err != nil {
-		return nil, refuse(Malformed) // go-jose re-encodes before verifying, so one signature would match many texts
+		// Reject non-canonical base64. The go-jose library accepts it, so several spellings of a
+		// token would be valid with the same signature.
+		return nil, reject(Malformed)
 	}
 	jws, err := jose.ParseSignedCompact(text, allAlgorithms)
 	if _, ok := errors.AsType[*jose.ErrUnexpectedSignatureAlgorithm](err); ok {
-		return nil, refuse(Algorithm)
+		return nil, reject(Algorithm)
 	}
 	if err != nil || len(jws.Signatures) != 1 {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	t := &Token{
 		jws: jws, signed: text[:len(header)+1+last], kid: jws.Signatures[0].Header.KeyID,
 		algorithm: jws.Signatures[0].Header.Algorithm,
 	}
 	if t.kid != fields["kid"] || t.algorithm != fields["alg"] {
-		return nil, refuse(Malformed) // go-jose and parseHeader must agree on the header
+		return nil, reject(Malformed) // the go-jose library and parseHeader read the header differently
 	}
 	if t.claims, t.registeredClaims, err = readClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
 		return nil, err
@@ -92,29 +94,31 @@ var allAlgorithms = func() (all []jose.SignatureAlgorithm) {
 	return all
 }()
 
-// parseHeader parses a JOSE header (RFC 7515, section 4) as strictly as claims. It ignores the key
-// parameters (jwk, jku, x5u, x5c), and rejects "crit", because no extension is supported.
+// parseHeader parses a JOSE header (RFC 7515, section 4) with the strict rules of parseClaims. It
+// ignores keys and key URLs in the header (jwk, jku, x5u, x5c). It rejects a header that has
+// "crit", because no extension is supported.
 func parseHeader(encoded string) (Claims, error) {
 	raw, err := base64.RawURLEncoding.Strict().DecodeString(encoded)
 	if err != nil {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	fields, _, err := parseClaims(raw)
 	if err != nil {
 		return nil, err
 	}
 	if _, ok := fields["crit"]; ok {
-		return nil, refuse(Malformed)
+		return nil, reject(Malformed)
 	}
 	switch strings.ToLower(fields["typ"]) {
 	case "", "jwt", "jose", "at+jwt":
 		return fields, nil
 	}
-	return nil, refuse(Malformed) // the token has another purpose, such as an access token
+	return nil, reject(Malformed) // the "typ" header marks the token as meant for another purpose
 }
 
-// From returns the token's possible issuers: the trust domain, if sub is a SPIFFE ID, and iss.
-// Either may be empty. A JWT-SVID's iss has no meaning (SPIFFE JWT-SVID, section 3).
+// From returns the two values that may identify the token's issuer: the trust domain, if the sub
+// claim is a SPIFFE ID, and the iss claim. Either may be empty. A JWT-SVID is identified by its
+// trust domain, because its iss claim has no defined meaning (SPIFFE JWT-SVID, section 3).
 func (t *Token) From() (domain, iss string) {
 	domain, _ = trustDomainOf(t.registeredClaims.subject)
 	return domain, t.registeredClaims.issuer
@@ -123,20 +127,21 @@ func (t *Token) From() (domain, iss string) {
 // Unverified returns the claims without verifying them. Use them only for display.
 func (t *Token) Unverified() Claims { return t.claims }
 
-// Subject returns the subject that the token claims.
+// Subject returns the token's sub claim, without verifying it.
 func (t *Token) Subject() string { return t.registeredClaims.subject }
 
-// Verify verifies a token. A *Refusal says why it is not accepted. now is cluster time.
+// Verify checks a token's signature and claims. If the token is invalid, the error is a *Rejection.
+// The now argument is the cluster's current time.
 func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertion, error) {
 	from, iss := t.From()
 	if i.conf.Kind == OIDC {
 		from = iss
 	}
 	if from != i.conf.URL {
-		return nil, refuse(OtherIssuer)
+		return nil, reject(OtherIssuer)
 	}
 	if !slices.Contains(i.conf.Algorithms, t.algorithm) {
-		return nil, refuse(Algorithm)
+		return nil, reject(Algorithm)
 	}
 	if err := i.verifySignature(ctx, t); err != nil {
 		if why, _ := Reason(err); why == UnknownKey {
@@ -147,15 +152,15 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
 		return nil, err
 	}
-	// Accept only tokens that name no other audience, because that audience could replay the token
-	// to log in here.
+	// Every audience in the token must be one that we accept. If the token were also meant for
+	// another service, that service could replay it to log in here.
 	if len(t.registeredClaims.audience) == 0 || slices.ContainsFunc(t.registeredClaims.audience, func(a string) bool {
 		return !slices.Contains(i.conf.Audiences, a)
 	}) {
-		return nil, refuse(OtherAudience)
+		return nil, reject(OtherAudience)
 	}
 	if t.registeredClaims.subject == "" {
-		return nil, refuse(NoSubject)
+		return nil, reject(NoSubject)
 	}
 	claims := maps.Clone(t.claims)
 	if i.conf.Kind == SPIFFE {
@@ -185,13 +190,14 @@ func (i *Issuer) verifySignature(ctx context.Context, t *Token) error {
 		}
 	}
 	if tried == 0 {
-		return refuse(UnknownKey)
+		return reject(UnknownKey)
 	}
-	return refuse(Signature)
+	return reject(Signature)
 }
 
-// keyMatchesAlgorithm reports whether key has the type that the algorithm requires. go-jose checks
-// this too; it is repeated as a defense against algorithm confusion.
+// keyMatchesAlgorithm reports whether key has the type that the algorithm requires. The go-jose
+// library checks this too, but repeating the check is an extra defense against algorithm confusion
+// attacks.
 func keyMatchesAlgorithm(key any, algorithm string) bool {
 	switch k := key.(type) {
 	case *rsa.PublicKey:
@@ -214,20 +220,20 @@ func keyMatchesAlgorithm(key any, algorithm string) bool {
 func (i *Issuer) checkTimes(s *registeredClaims, now time.Time) error {
 	switch {
 	case s.expires.IsZero():
-		return refuse(Malformed)
+		return reject(Malformed)
 	case !now.Before(s.expires.Add(Leeway)):
-		return refuse(Expired)
+		return reject(Expired)
 	case now.Add(Leeway).Before(s.before), now.Add(Leeway).Before(s.iat):
-		return refuse(NotYet)
+		return reject(NotYet)
 	case !s.iat.IsZero() && now.Sub(s.iat) > i.conf.MaxAge+Leeway,
 		s.iat.IsZero() && s.expires.Sub(now) > i.conf.MaxAge+Leeway:
-		return refuse(TooOld)
+		return reject(TooOld)
 	}
 	return nil
 }
 
-// earliestIssueTime returns iat minus the leeway. Without iat, it returns the earliest time at
-// which a token with this expiry would have been accepted.
+// earliestIssueTime returns the token's iat claim minus the leeway. If the token has no iat, its
+// expiry minus the issuer's MaxAge is used in place of iat.
 func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	at := s.iat
 	if at.IsZero() {
@@ -236,8 +242,9 @@ func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	return at.Add(-Leeway)
 }
 
-// id derives the assertion's ID from jti or, without jti, from the signed text. The signature is
-// unsuitable, because it is malleable.
+// id derives the ID that is used to detect replays of a token. It hashes the jti claim or, if there
+// is none, the signed header and payload. It does not use the signature, because an attacker can
+// turn a valid signature into a different valid one.
 func (i *Issuer) id(t *Token) [sha256.Size]byte {
 	what, text := "jti", t.registeredClaims.id
 	if text == "" {

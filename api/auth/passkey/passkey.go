@@ -1,8 +1,9 @@
 // Package passkey verifies WebAuthn credentials (W3C Web Authentication Level 3), and defines the
 // statement that a user signs.
 //
-// It requests no attestation, because a one-time link establishes who owns a passkey. It ignores
-// signature counters, because synced passkeys have none.
+// The package does not request attestation. A user registers a passkey through a one-time link,
+// which already establishes who owns the passkey. The package also ignores signature counters,
+// because passkeys that sync between devices have none.
 package passkey
 
 import (
@@ -25,7 +26,7 @@ import (
 // Size limits in bytes.
 const (
 	maxCredential = 16 << 10
-	maxID         = 1023 // credential ID (WebAuthn, section 7.1)
+	maxID         = 1023 // maximum size of a credential ID (WebAuthn, section 7.1)
 )
 
 // The errors of this package never quote their input, so they are safe for audit records.
@@ -33,7 +34,7 @@ var (
 	errMalformed        = errors.New("the passkey credential is malformed")
 	errRequest          = errors.New("the passkey has signed another request")
 	errOrigin           = errors.New("the passkey has signed for another origin")
-	errUserVerification = errors.New("the passkey has not verified the person by a PIN, a fingerprint or a face")
+	errUserVerification = errors.New("the passkey has not verified the user by a PIN, a fingerprint or a face")
 	errKey              = errors.New("the passkey's key is none of P-256, Ed25519 and RSA with 2048 to 4096 bits")
 	errSignature        = errors.New("the passkey's signature is wrong")
 )
@@ -72,7 +73,8 @@ type clientData struct {
 	CrossOrigin bool   `json:"crossOrigin"`
 }
 
-// ParseCredential reads at most 16 KiB of JSON. It verifies nothing.
+// ParseCredential parses a credential from at most 16 KiB of JSON. It does not verify the
+// credential.
 func ParseCredential(text string) (a Credential, err error) {
 	if len(text) > maxCredential || json.Unmarshal([]byte(text), &a) != nil || len(a.ID) == 0 || len(a.ID) > maxID {
 		return Credential{}, errMalformed
@@ -95,7 +97,9 @@ func (r Response) check(kind, origin string, challenge []byte) error {
 	const presentAndVerified = 1 | 4
 	var client clientData
 	rpIDHash := sha256.Sum256([]byte(RPID(origin)))
-	switch data := r.AuthenticatorData; { // RP ID hash (32), flags (1), counter (4)
+	// The authenticator data starts with the hash of the relying party ID (32 bytes), the flags (1
+	// byte) and the signature counter (4 bytes).
+	switch data := r.AuthenticatorData; {
 	case json.Unmarshal(r.ClientData, &client) != nil || client.Type != kind || len(data) < 37:
 		return errMalformed
 	case !bytes.Equal(client.Challenge, challenge):
@@ -130,8 +134,8 @@ func verifier(pkix []byte) (func(message, signature []byte) bool, error) {
 	return nil, errKey
 }
 
-// RPID returns the relying party's id for an origin such as https://hizo.example.com:8443. It is
-// the host name.
+// RPID returns the WebAuthn relying party ID for an origin such as https://hizo.example.com:8443.
+// The ID is the origin's host name.
 func RPID(origin string) string {
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -140,8 +144,8 @@ func RPID(origin string) string {
 	return u.Hostname()
 }
 
-// ID names a passkey in lists and records: the first 16 bytes of the SHA-256 of its PKIX key, in
-// hex.
+// ID returns the identifier of a passkey for lists and audit records: the first 16 bytes of the
+// SHA-256 of its PKIX key, in hex.
 func ID(pkix []byte) string {
 	h := sha256.Sum256(pkix)
 	return hex.EncodeToString(h[:16])
@@ -149,8 +153,8 @@ func ID(pkix []byte) string {
 
 type object = map[string]any
 
-// RequestOptions returns the PublicKeyCredentialRequestOptionsJSON that asks one of these
-// credentials for a signature.
+// RequestOptions returns the WebAuthn options (PublicKeyCredentialRequestOptionsJSON) that ask the
+// browser to sign the challenge with one of the given credentials.
 func RequestOptions(origin string, challenge []byte, credentials [][]byte) string {
 	return encode(object{
 		"challenge": Bytes(challenge), "rpId": RPID(origin), "userVerification": "required",
@@ -158,9 +162,9 @@ func RequestOptions(origin string, challenge []byte, credentials [][]byte) strin
 	})
 }
 
-// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. The user
-// handle is random: with the same handle, an authenticator would overwrite the old passkey before
-// the new one is committed.
+// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. It
+// generates a random user handle each time. If the handle were reused, the authenticator would
+// overwrite the user's old passkey before the cluster has stored the new one.
 func CreationOptions(origin, user string, challenge []byte, exclude [][]byte) string {
 	var algorithms []object
 	for _, n := range []int{-7, -8, -257} { // ES256, EdDSA, RS256
@@ -183,6 +187,6 @@ func descriptors(credentials [][]byte) []object {
 }
 
 func encode(v any) string {
-	b, _ := json.Marshal(v) // cannot fail: only strings, numbers and Bytes
+	b, _ := json.Marshal(v) // cannot fail: v contains only strings, numbers and Bytes
 	return string(b)
 }

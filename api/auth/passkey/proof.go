@@ -12,26 +12,32 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Claim is the name of the audit record claim that holds a Proof.
+// Claim is the key under which a Proof is stored in the claims of an audit record.
 const Claim = "passkey"
 
-// Statement is what a user signs with a passkey. Its JSON is a stored format.
+// Statement is what a user signs with a passkey. Its JSON encoding is stored in audit records, so
+// it must stay compatible.
 type Statement struct {
-	Cluster   string            `json:"cluster"`
-	Origin    string            `json:"origin"`
-	Principal string            `json:"principal"`
-	Session   string            `json:"session"`    // ID of the session token
-	Method    string            `json:"method"`     // "/hizo.v1.SecretService/Reveal"
-	RequestID string            `json:"request_id"` // UUID
-	Names     map[string]string `json:"names"`      // the request's fields that identify its object
-	Request   Bytes             `json:"request"`    // keyed hash of the whole request, which may hold a value
-	Reason    string            `json:"reason"`
-	Time      int64             `json:"time_unix_ms"` // when the cluster issued the challenge
+	Cluster   string `json:"cluster"`
+	Origin    string `json:"origin"`
+	Principal string `json:"principal"`
+	Session   string `json:"session"` // ID of the session token
+	// full gRPC method name, such as "/hizo.v1.SecretService/Reveal"
+	Method    string `json:"method"`
+	RequestID string `json:"request_id"` // UUID
+	// request fields that name the target, such as "vault" and "path"
+	Names map[string]string `json:"names"`
+	// Request is a keyed hash of the request. The request is not stored, because it may contain a
+	// secret value.
+	Request Bytes  `json:"request"`
+	Reason  string `json:"reason"`
+	Time    int64  `json:"time_unix_ms"` // when the cluster issued the challenge
 }
 
-// Challenge returns 40 bytes: the time (big-endian) and the SHA-256 of the JSON. Any later leader
-// can reconstruct the statement from the retried request and that time, so the cluster stores no
-// pending challenges.
+// Challenge returns the 40-byte WebAuthn challenge for the statement: its time (big-endian),
+// followed by the SHA-256 of its JSON. The cluster does not need to store pending challenges. When
+// the client repeats the request with a signature, any leader can rebuild the statement from that
+// request and the time in the challenge.
 func (s Statement) Challenge() []byte { return challengeOf(s.Time, encode(s)) }
 
 func challengeOf(time int64, statement string) []byte {
@@ -49,14 +55,14 @@ func (a Credential) Time() int64 {
 	return int64(binary.BigEndian.Uint64(client.Challenge))
 }
 
-// Proof is everything that is needed to check a signature without the cluster.
+// Proof holds everything that is needed to verify a passkey signature offline.
 type Proof struct {
-	Statement string `json:"statement"` // the JSON that was hashed
+	Statement string `json:"statement"` // the signed Statement, as the exact JSON that was hashed
 	Response
 }
 
-// NewProof joins a statement, the browser's credential, and the PKIX key that the cluster has for
-// this passkey.
+// NewProof builds a Proof from a statement, the browser's credential, and the PKIX public key that
+// the cluster has stored for this passkey.
 func NewProof(s Statement, a Credential, key []byte) Proof {
 	a.Response.PublicKey = key
 	return Proof{Statement: encode(s), Response: a.Response}
@@ -73,8 +79,8 @@ func ParseProof(text string) (p Proof, err error) {
 	return p, nil
 }
 
-// Verify checks that the proof's key signed its statement (WebAuthn, section 7.2). The audit record
-// passkey.enroll shows who owns that key.
+// Verify checks that the key in the proof signed the statement in the proof (WebAuthn, section
+// 7.2). To find out who owns that key, look up the passkey.enroll record in the audit log.
 func (p Proof) Verify() error {
 	_, err := p.verified()
 	return err
@@ -97,9 +103,10 @@ func (p Proof) verified() (s Statement, err error) {
 	return s, nil
 }
 
-// VerifyRecord verifies the signature in an audit record, and checks that the statement matches the
-// record: its principal, session, request ID and reason and, for a reveal, the secret, field and
-// version. It returns the statement and the ID of the passkey.
+// VerifyRecord verifies the passkey signature in an audit record. It also checks that the signed
+// statement has the same principal, session, request ID and reason as the record. If the record is
+// about revealing a secret, the secret, field and version must match too. VerifyRecord returns the
+// statement and the ID of the passkey.
 func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	text, ok := r.GetClaims()[Claim]
 	if !ok {
@@ -116,7 +123,7 @@ func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	matches := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] &&
 		s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
 	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
-		// an audit record names the field only if the field exists
+		// The audit record omits the field name if the secret has no such field.
 		field, hasField := strings.CutPrefix(r.GetDetail(), "field ")
 		version, named := s.Names["version"]
 		matches = matches && reveal && r.GetAction() == "reveal" &&

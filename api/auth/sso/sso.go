@@ -1,13 +1,14 @@
 // Package sso implements single sign-on with an OpenID provider: the authorization code flow with
 // PKCE for browsers, and the device flow for the CLI.
 //
-// Anyone can begin a login, so doing so stores no state and starts no background work. The client
-// holds the login's state as an encrypted ticket, and any later leader can finish the login. The
-// cluster contacts the provider only during a client's call, at a limited rate.
+// Anyone can begin a login without authenticating, so the server stores no state and starts no
+// background work for it. Instead, the client holds the login's state as an encrypted ticket. The
+// login can therefore finish even if the leader changes. The cluster contacts the provider only
+// during a client's call, at a limited rate.
 //
 // The leader tracks in memory when it may next contact the provider for each ticket. A new leader
-// lacks that state, and may send one extra request. The state machine still issues only one token
-// per ticket.
+// lacks that state, and may send the provider one extra request. The state machine still issues at
+// most one token per ticket.
 package sso
 
 import (
@@ -32,26 +33,30 @@ const (
 	Changed  issuer.Why = "the settings of the identity provider have changed"
 	TooLate  issuer.Why = "the login took too long"
 	Used     issuer.Why = "the login has ended already"
-	Busy     issuer.Why = "too many logins are under way"
+	Busy     issuer.Why = "too many logins are in progress"
 )
 
-func refuse(why issuer.Why) error { return &issuer.Refusal{Why: why} }
+func reject(why issuer.Why) error { return &issuer.Rejection{Why: why} }
 
-// Rates of requests to the provider.
+// Rate limits on requests to the identity provider: per client address, and in total.
 var (
 	perAddress = limit.Rate{Every: 500 * time.Millisecond, Burst: 40}
 	total      = limit.Rate{Every: 50 * time.Millisecond, Burst: 200}
 )
 
 const (
-	maxTrackedTickets = 16 << 10 // size limit of Logins.polls; exceeds what the rate limit admits in one Lifetime
-	maxCode           = 8 << 10  // maximum size of an authorization code, in bytes
-	slowDownStep      = 5000     // milliseconds that slow_down adds to the poll interval (RFC 8628, section 3.5)
-	finalPollMargin   = 1000     // a device code is polled one last time this many milliseconds before it expires
-	never             = math.MaxInt64
+	// maxTrackedTickets limits the size of Logins.polls. It exceeds the number of logins that the
+	// rate limit allows within one Lifetime.
+	maxTrackedTickets = 16 << 10
+	maxCode           = 8 << 10 // maximum size of an authorization code, in bytes
+	// milliseconds added to the poll interval after a slow_down error (RFC 8628, section 3.5)
+	slowDownStep    = 5000
+	finalPollMargin = 1000 // the last poll happens this many milliseconds before the device code expires
+	never           = math.MaxInt64
 )
 
-// Cluster holds the cluster state and the client address for one call.
+// Cluster holds what a login step needs from its caller: the provider, the cluster's state and the
+// client's address.
 type Cluster struct {
 	Provider *issuer.Provider
 	Version  uint64                          // changes whenever the provider's settings change
@@ -63,9 +68,9 @@ type Cluster struct {
 // Person is the user whom the provider has authenticated.
 type Person struct {
 	Subject string
-	Link    []byte // link argument of BeginBrowser or BeginDevice
+	Link    []byte // hash of the one-time link that the login began with, or nil
 	Ticket  []byte // hash that identifies this login
-	Expires int64  // expiry of the ticket, in Unix milliseconds
+	Expires int64  // when the login's ticket expires, in Unix milliseconds
 }
 
 func (t *ticket) person(subject string) *Person {
@@ -74,22 +79,23 @@ func (t *ticket) person(subject string) *Person {
 }
 
 // Logins runs login flows and rate-limits their requests to the provider. It is safe for concurrent
-// use. Its methods reject a login with an *issuer.Refusal.
+// use. Its methods reject a login with an *issuer.Rejection.
 type Logins struct {
 	requests *limit.Limiter
 
 	mu           sync.Mutex
-	polls, older map[string]*pollState // current and previous generation of poll states, by ticket ID
+	polls, older map[string]*pollState // by ticket ID; when polls is full, it replaces older and starts empty
 }
 
-// pollState tracks when the provider may next be contacted for a ticket. Logins.mu guards it.
+// pollState tracks when the identity provider may next be contacted for one login. Logins.mu guards
+// it.
 type pollState struct {
 	next, interval int64 // time of the next poll and poll interval, in milliseconds
 	inFlight       bool
 }
 
-// New returns a Logins. Half of its total request rate is reserved for networks with a recent
-// login.
+// New returns a Logins. Half of the rate limit on provider requests is reserved for clients from
+// networks that had a recent successful login.
 func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	return &Logins{
 		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
@@ -97,9 +103,10 @@ func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	}
 }
 
-// acquirePoll marks a ticket as in flight and returns its state, if the provider may be contacted
-// now. Otherwise it returns nil and the milliseconds to wait, which may be the constant named
-// never.
+// acquirePoll checks whether the provider may be contacted now for the login with ticket t. If so,
+// it marks the request as in flight and returns the login's poll state. Otherwise it returns nil
+// and the number of milliseconds to wait. A wait equal to the constant `never` means that the
+// ticket can't be used again.
 func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -125,8 +132,8 @@ func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 	return u, 0
 }
 
-// BeginBrowser returns the provider's authorization URL, the OAuth state parameter, and the
-// encrypted ticket.
+// BeginBrowser starts a login in a browser. It returns the provider's authorization URL, the OAuth
+// state parameter, and the encrypted ticket that the client must pass to FinishBrowser.
 func (c *Cluster) BeginBrowser(
 	ctx context.Context, redirectURL string, link []byte,
 ) (address, state, sealed string, err error) {
@@ -149,15 +156,15 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, c
 	case err != nil:
 		return nil, err
 	case state != t.Flow.State:
-		return nil, refuse(NotBegun)
+		return nil, reject(NotBegun)
 	case code == "" || len(code) > maxCode:
-		return nil, refuse(issuer.Denied)
+		return nil, reject(issuer.Denied)
 	}
 	switch u, wait := l.acquirePoll(c, t); {
 	case wait == never:
-		return nil, refuse(Used)
+		return nil, reject(Used)
 	case u == nil:
-		return nil, refuse(Busy)
+		return nil, reject(Busy)
 	}
 	subject, err := c.Provider.Redeem(ctx, t.Flow, code, time.UnixMilli(c.Now))
 	if err != nil {
@@ -166,8 +173,8 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, c
 	return t.person(subject), nil
 }
 
-// Device is the part of a device authorization that the CLI gets. The device code itself stays
-// inside the ticket.
+// Device is what the CLI receives when it starts an OAuth device flow. The device code is not
+// exposed: it is encrypted inside Ticket.
 type Device struct {
 	URL, UserCode, Ticket string
 	Expires               int64 // Unix milliseconds
@@ -176,7 +183,7 @@ type Device struct {
 // BeginDevice asks the provider for a device code.
 func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Device, error) {
 	if !l.requests.Allow(c.From, "").OK {
-		return nil, refuse(Busy)
+		return nil, reject(Busy)
 	}
 	d, err := c.Provider.BeginDevice(ctx)
 	if err != nil {
@@ -190,8 +197,9 @@ func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Dev
 	return &Device{URL: d.URL, UserCode: d.UserCode, Ticket: sealed, Expires: t.Expires}, err
 }
 
-// nextPoll returns the time of the next poll. It shortens the last interval before the ticket
-// expires, so that a late approval is not lost.
+// nextPoll returns the time of the next poll. It shortens the last interval so that one poll
+// happens just before the ticket expires. Otherwise an approval in the final seconds would be
+// missed.
 func (t *ticket) nextPoll(now, interval int64) int64 {
 	if last := t.Expires - finalPollMargin; now < last {
 		return min(now+interval, last)
@@ -199,8 +207,9 @@ func (t *ticket) nextPoll(now, interval int64) int64 {
 	return t.Expires
 }
 
-// PollDevice polls the provider if the interval has elapsed. It returns the user, or the cluster
-// time at which to call again.
+// PollDevice asks the provider whether the user has approved the login, unless the poll interval
+// has not elapsed yet. It returns either the authenticated user, or the time at which to call
+// again.
 func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *Person, again int64, _ error) {
 	t, err := c.open(deviceTicket, sealed)
 	if err != nil {
@@ -208,7 +217,7 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	}
 	u, wait := l.acquirePoll(c, t)
 	if wait == never {
-		return nil, 0, refuse(Used)
+		return nil, 0, reject(Used)
 	}
 	if u == nil {
 		return nil, c.Now + wait, nil

@@ -66,8 +66,8 @@ func (w *fixture) asked(want int) {
 	}
 }
 
-// begin returns the query for the provider, and the ticket. The provider will respond with a valid
-// ID token, with changes applied.
+// begin starts a browser login. It returns the query parameters for the provider, and the login's
+// ticket. The provider will respond with a valid ID token, modified by the `changes` argument.
 func (w *fixture) begin(changes claims) (url.Values, string) {
 	address, _, sealed, err := w.BeginBrowser(w.Context(), "https://hizo.test/sso/callback", nil)
 	w.want(err, "")
@@ -162,7 +162,8 @@ func TestNewKeyUnderAnOldID(t *testing.T) {
 	w.idp.Rotate("k", true)
 	w.want(w.finish(w.begin(nil)), "")
 	w.idp.Rotate("k", true)
-	w.want(w.finish(w.begin(nil)), issuer.Signature) // the keys were just fetched, so the rate limit prevents a refetch
+	// fails because the keys were just fetched, and the rate limit prevents fetching the new key
+	w.want(w.finish(w.begin(nil)), issuer.Signature)
 	w.Now += 10_000
 	w.want(w.finish(w.begin(nil)), "")
 	if n := w.idp.Fetched.Load(); n != 2 {

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/crypto/aesgcm"
 )
 
-// Kinds of tickets. A ticket can't be opened as the other kind.
+// Kinds of tickets. A ticket that was encrypted as one kind can't be decrypted as the other.
 const (
 	browserTicket = "browser"
 	deviceTicket  = "device"
@@ -22,23 +22,23 @@ const maxTicket = 8 << 10 // maximum size in bytes
 // base64url(AES-GCM(JSON)).
 type ticket struct {
 	ID       string
-	Provider uint64 // Cluster.Version when the login began
+	Provider uint64 // version of the provider's settings when the login began
 	Expires  int64  // cluster time in Unix milliseconds
 	Link     []byte `json:",omitempty"`
 
 	Flow issuer.CodeFlow `json:",omitzero"`
 
 	DeviceCode string `json:",omitempty"`
-	Interval   int64  `json:",omitempty"` // ms
-	FirstPoll  int64  `json:",omitempty"` // cluster time
+	Interval   int64  `json:",omitempty"` // poll interval in milliseconds
+	FirstPoll  int64  `json:",omitempty"` // cluster time of the first poll, in Unix milliseconds
 }
 
 func (c *Cluster) newTicket(link []byte) *ticket {
 	return &ticket{ID: rand.Text(), Provider: c.Version, Expires: c.Now + Lifetime.Milliseconds(), Link: link}
 }
 
-// cipher derives a separate key for each ticket, so an attacker can't exceed AES-GCM's usage limit
-// by starting logins.
+// cipher derives a separate key for each ticket. AES-GCM is safe for only a limited number of
+// messages per key, and with a shared key an attacker could exceed that number by starting logins.
 func (c *Cluster) cipher(id string) (*aesgcm.Cipher, error) {
 	key, err := c.Key(id)
 	if err != nil {
@@ -59,12 +59,12 @@ func (c *Cluster) seal(kind string, t *ticket) (string, error) {
 
 func (c *Cluster) open(kind, text string) (*ticket, error) {
 	if len(text) > maxTicket {
-		return nil, refuse(NotBegun)
+		return nil, reject(NotBegun)
 	}
 	id, encoded, _ := strings.Cut(text, ".")
 	sealed, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err != nil {
-		return nil, refuse(NotBegun)
+		return nil, reject(NotBegun)
 	}
 	cipher, err := c.cipher(id)
 	if err != nil {
@@ -73,11 +73,11 @@ func (c *Cluster) open(kind, text string) (*ticket, error) {
 	t := &ticket{}
 	switch plain, err := cipher.Open(sealed, []byte(kind)); {
 	case err != nil || json.Unmarshal(plain, t) != nil:
-		return nil, refuse(NotBegun)
+		return nil, reject(NotBegun)
 	case t.Provider != c.Version:
-		return nil, refuse(Changed)
+		return nil, reject(Changed)
 	case t.Expires <= c.Now:
-		return nil, refuse(TooLate)
+		return nil, reject(TooLate)
 	}
 	return t, nil
 }

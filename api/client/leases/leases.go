@@ -1,5 +1,5 @@
-// Package leases obtains dynamic credentials for one run, renews them during the run, and revokes
-// them at its end.
+// Package leases obtains dynamic credentials for one run of a job, renews them while the job runs,
+// and revokes them when it exits.
 package leases
 
 import (
@@ -17,10 +17,11 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// ErrMaxLifetime means that a lease has reached the maximum lifetime of its role.
+// ErrMaxLifetime means that a lease can't be renewed, because it has reached the maximum lifetime
+// that its lease role allows.
 var ErrMaxLifetime = errors.New("the lease has lasted as long as its role allows: get a new one")
 
-// Set holds the leases of one run, one for each role.
+// Set holds the leases (dynamic credentials) of one run of a job. It has one lease per lease role.
 type Set struct {
 	service hizov1.LeaseServiceClient
 	held    map[name.LeaseRole]*held
@@ -34,12 +35,13 @@ type held struct {
 	username, password secret.Bytes
 }
 
-// Issue obtains one lease for each distinct role in refs. execution names the run in the audit log.
-// The caller runs Keep and finally calls Close.
+// Issue obtains one lease for each distinct lease role in refs. The execution argument identifies
+// the job's run in the audit log. The caller must run Set.Keep to renew the leases, and call
+// Set.Close when done.
 //
-// If a lease fails, Issue spends up to 10 seconds revoking the earlier ones. The error names the
-// role, and wraps the error of service (see client.Client.Invoke) or hybrid.ErrOpen, and any error
-// of Close.
+// If one lease can't be obtained, Issue spends up to 10 seconds revoking those that it already has.
+// The returned error names the role. It wraps the RPC error (see client.Client.Invoke) or
+// hybrid.ErrOpen, and any error from the revocation.
 func Issue(
 	ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference,
 ) (*Set, error) {
@@ -116,9 +118,10 @@ func (s *Set) Leases() []*hizov1.Lease {
 // backoff of 1 s to 1 min. It returns when ctx is done or all leases are lost.
 //
 // Keep calls the lost function once for each lease that can't be renewed, possibly from several
-// goroutines at once. The error is ErrMaxLifetime when the lease expires at its maximum lifetime; a
-// *client.Error with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired; or the last
-// failure before the lease expired.
+// goroutines at once. The error that it passes is one of these:
+//   - ErrMaxLifetime, when the lease expires at its maximum lifetime;
+//   - a *client.Error with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired;
+//   - the error of the last attempt to renew the lease before it expired.
 func (s *Set) Keep(ctx context.Context, lost func(role name.LeaseRole, why error)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -177,7 +180,7 @@ func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
 	}
 }
 
-// isPermanent reports whether another attempt would fail in the same way.
+// isPermanent reports whether a retry of the renewal would fail with the same error.
 func isPermanent(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {

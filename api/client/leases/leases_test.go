@@ -24,7 +24,7 @@ type service struct {
 	issued, revoked []string
 	renewals        []time.Duration // times of the renewals, relative to the start
 	start           time.Time
-	refuse          string        // role for which Issue fails
+	reject          string        // role for which Issue fails
 	down            time.Duration // renewals fail until this long after the start
 	end             time.Duration // the permission is revoked this long after the start
 }
@@ -32,7 +32,7 @@ type service struct {
 func (s *service) Issue(
 	_ context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption,
 ) (*hizov1.IssueLeaseResponse, error) {
-	if req.GetRole() == s.refuse {
+	if req.GetRole() == s.reject {
 		return nil, &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "no"}
 	}
 	s.issued = append(s.issued, req.GetRole())
@@ -120,8 +120,8 @@ func TestOneLeaseForARole(t *testing.T) {
 }
 
 // If one lease is denied, the leases issued before it are revoked.
-func TestRefusedTogether(t *testing.T) {
-	s := &service{refuse: "cache"}
+func TestRejectedTogether(t *testing.T) {
+	s := &service{reject: "cache"}
 	_, err := Issue(t.Context(), s, "run", refs(t, "hizo-lease://ml/db#username", "hizo-lease://ml/cache#password"))
 	if !client.IsReason(err, hizov1.ReasonPermissionDenied) || !strings.Contains(err.Error(), "ml/cache") {
 		t.Errorf("error %v", err)

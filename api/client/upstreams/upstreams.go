@@ -1,8 +1,10 @@
-// Package upstreams is the client that a broker uses. It fetches an upstream with its credential,
-// waits for changes and for the revocation of the grant, and reports connections to the audit log.
+// Package upstreams is the client library for brokers. A broker connects to a server (the upstream)
+// on behalf of a job, so that the job never sees the credential. The package fetches an upstream's
+// settings and credential, waits for changes or for the loss of access, and reports connections to
+// the audit log.
 //
-// Connection counts are kept in memory between reports, so a killed broker loses those since the
-// last report.
+// Connection counts are kept in memory between reports. If a broker is killed, the counts since its
+// last report are lost.
 package upstreams
 
 import (
@@ -28,42 +30,48 @@ const (
 	finalReportTimeout = 5 * time.Second // timeout of the final report in Run
 )
 
-// Handle is a broker's client for one upstream. It is safe for concurrent use.
+// Handle is the client that a broker (credential proxy) uses to get the settings and credential for
+// one upstream server. It is safe for concurrent use.
 type Handle struct {
 	cluster   *client.Client
 	name      name.Upstream
 	execution string
 	check     bool
 
-	connections, refused atomic.Uint64 // connections and rejected logins since the Handle was created
-	unrecorded           atomic.Bool
+	// counts of connections and of rejected logins since the Handle was created
+	connections, rejected atomic.Uint64
+	unrecorded            atomic.Bool
 }
 
-// New returns a handle without contacting the cluster. execution names the run in the audit log.
+// New returns a handle without contacting the cluster. The execution argument identifies the job's
+// run in the audit log.
 func New(cluster *client.Client, n name.Upstream, execution string) *Handle {
 	return &Handle{cluster: cluster, name: n, execution: execution}
 }
 
-// NewCheck is New for a SecurityEngineer who tests an upstream. Only Fetch and Leases work.
+// NewCheck is like New, but for testing an upstream's configuration as a user with the
+// SecurityEngineer role. The returned handle supports only Fetch and Leases.
 func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
 	return &Handle{cluster: cluster, name: n, execution: "hizo upstream check", check: true}
 }
 
-// Release is an upstream with its credential. Never use the Fields of one release with the Options
-// of another.
+// Release holds an upstream's settings and credential, as returned by Fetch. Never combine the
+// Fields of one Release with the Options of another.
 type Release struct {
-	Kind        string
-	Options     map[string]string
-	Fields      map[string]secret.Bytes // fields of the secret that the upstream uses
-	Secret      string                  // VAULT/PATH of the secret, or empty
-	Version     uint32                  // version of the secret
-	LeaseRole   string                  // VAULT/ROLE of the lease role, or empty; see Handle.Leases
-	Revision    uint64                  // changes whenever the upstream is modified
-	RecordEach  bool                    // each connection must be audited before it is opened
-	Disconnects bool                    // the secret's rotation closes open sessions when it retires a value
+	Kind    string
+	Options map[string]string
+	Fields  map[string]secret.Bytes // the credential, as the fields of a secret
+	Secret  string                  // VAULT/PATH of the secret that holds the credential, or empty
+	Version uint32                  // version of the secret
+	// VAULT/ROLE that issues dynamic credentials, or empty; see Handle.Leases
+	LeaseRole   string
+	Revision    uint64 // changes whenever the upstream's settings change
+	RecordEach  bool   // if true, each connection must be audited before it is opened
+	Disconnects bool   // if true, rotating the secret closes sessions that use the old value
 }
 
-// State identifies a release: the upstream's revision and the secret's version.
+// State identifies the version of an upstream's settings (Revision) and of its credential
+// (Version).
 type State struct {
 	Revision uint64
 	Version  uint32
@@ -82,8 +90,8 @@ func (r *Release) Wipe() {
 // Fetch gets the upstream and its current credential from the leader, encrypted to an ephemeral
 // HPKE key (RFC 9180). Each call adds an audit record. The caller wipes the result.
 //
-// It returns the errors of client.Client.Invoke, which Withdrawn classifies, and hybrid.ErrOpen if
-// the response does not decrypt.
+// It returns the errors of client.Client.Invoke, or hybrid.ErrOpen if the response does not
+// decrypt. Use Withdrawn to tell whether an error means that access was revoked.
 func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
@@ -113,10 +121,10 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	return r, nil
 }
 
-// Await long-polls the upstream. It returns the current state as soon as that differs from the
-// given state, or else after two seconds. A nil error means that a quorum has confirmed that the
-// broker still has access. Errors are those of client.Client.Invoke. Only an error for which
-// Withdrawn returns true means that access was revoked.
+// Await long-polls the cluster for changes to the upstream's settings or credential. It returns the
+// current state as soon as that differs from the given state, or else after two seconds. A nil
+// error means that a quorum has confirmed that the broker still has access. Errors are those of
+// client.Client.Invoke. Use Withdrawn to tell whether an error means that access was revoked.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{
@@ -126,8 +134,8 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	return State{now.GetRevision(), now.GetVersion()}, err
 }
 
-// Withdrawn reports whether err means that the broker has lost access, because its permission, its
-// login, the upstream or the upstream's credential no longer exists.
+// Withdrawn reports whether err means that the broker has lost access to the upstream. That happens
+// if its permission or token is no longer valid, or if the upstream or its credential was deleted.
 func Withdrawn(err error) bool {
 	return slices.ContainsFunc([]string{
 		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted,
@@ -135,9 +143,9 @@ func Withdrawn(err error) bool {
 	}, func(reason string) bool { return client.IsReason(err, reason) })
 }
 
-// Connection counts a connection that is about to open. With r.RecordEach, it waits until the audit
-// record is committed, and returns the errors of client.Client.Invoke. After an error, the caller
-// must not open the connection.
+// Connection counts a connection that is about to open. If r.RecordEach is set, it waits until the
+// audit record is committed, and may return the errors of client.Client.Invoke. After an error, the
+// caller must not open the connection.
 func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	n := h.connections.Add(1)
 	if r.RecordEach {
@@ -147,15 +155,16 @@ func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	return nil
 }
 
-// LoginRefused counts a login that the server rejected although the credential was current.
-func (h *Handle) LoginRefused() {
-	h.refused.Add(1)
+// LoginRejected counts a login that the upstream server rejected although the credential was up to
+// date.
+func (h *Handle) LoginRejected() {
+	h.rejected.Add(1)
 	h.unrecorded.Store(true)
 }
 
-// Run reports changed counts to the audit log every 10 seconds, and once more, for at most 5
-// seconds, when ctx is done. It returns only the error of that last report, or nil if the counts
-// were audited.
+// Run reports changed connection counts to the audit log every 10 seconds. When ctx is done, it
+// sends a final report, with a timeout of 5 seconds. It returns the error of that final report, or
+// nil if the counts were audited.
 func (h *Handle) Run(ctx context.Context) error {
 	for {
 		select {
@@ -176,7 +185,7 @@ func (h *Handle) report(ctx context.Context) error {
 	err := h.record(ctx, h.connections.Load(), false)
 	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) ||
 		client.IsReason(err, hizov1.ReasonNotFound) {
-		return nil // the audit record of the denial already includes the counts
+		return nil // the cluster audits the counts even when it rejects the report
 	}
 	h.unrecorded.Store(true)
 	return fmt.Errorf("record the connections to %s: %w", h.name, err)
@@ -185,13 +194,14 @@ func (h *Handle) report(ctx context.Context) error {
 func (h *Handle) record(ctx context.Context, connections uint64, opening bool) error {
 	_, err := h.cluster.Upstreams().RecordConnections(ctx, &hizov1.RecordConnectionsRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections,
-		RejectedLogins: h.refused.Load(), Opening: opening,
+		RejectedLogins: h.rejected.Load(), Opening: opening,
 	})
 	return err
 }
 
-// Leases returns a stub whose Issue and Renew, for Release.LeaseRole, are authorized by the
-// permission to connect to the upstream.
+// Leases returns a stub for obtaining the upstream's dynamic credentials (see Release.LeaseRole).
+// Its Issue and Renew calls require only the permission to connect to the upstream, and no separate
+// permission for leases.
 func (h *Handle) Leases() hizov1.LeaseServiceClient { return leasesOf{h.cluster.Leases(), h} }
 
 type leasesOf struct {

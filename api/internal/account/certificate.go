@@ -10,8 +10,8 @@ import (
 
 var errClientCertificate = errors.New("client certificate is not one of this cluster")
 
-// VerifyClientCertificate checks that the cluster's CA issued cert, and that it is valid at now
-// (Unix milliseconds).
+// VerifyClientCertificate checks that the cluster's CA issued cert, and that cert is valid at the
+// given time (Unix milliseconds).
 func VerifyClientCertificate(cert *x509.Certificate, store *fsm.Store, now int64) error {
 	st, ok := store.Cluster()
 	if !ok {

@@ -11,14 +11,14 @@ import (
 
 const linkTTL = 24 * time.Hour
 
-// SignLink sets the expiry and the MAC of a link.
+// SignLink sets the expiry and the MAC of a one-time link.
 func SignLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
 	l.Expires = a.Now + linkTTL.Milliseconds()
 	l.MAC, err = a.MAC(l)
 	return &l, err
 }
 
-// LinkToProto converts a stored link for a response.
+// LinkToProto converts a stored one-time link to its API form.
 func LinkToProto(l fsm.Link) *hizov1.Link {
 	return &hizov1.Link{
 		User: l.User, ExpiresUnix: l.Expires / 1000, Replace: l.Replace,
@@ -27,7 +27,7 @@ func LinkToProto(l fsm.Link) *hizov1.Link {
 	}
 }
 
-// LinkDetail returns the audit detail for a new link.
+// LinkDetail returns the detail text for the audit record of a new one-time link.
 func LinkDetail(l fsm.Link) string {
 	o := LinkToProto(l)
 	return fmt.Sprintf("link=%x passkey=%t replace=%t account=%t login=%t", l.Hash[:8], o.GetPasskey(), o.GetReplace(),

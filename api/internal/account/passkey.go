@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetPasskeys returns the command that replaces a user's passkeys. link is the hash of the one-time
-// link to consume, or nil.
+// SetPasskeys returns the command that replaces a user's passkeys. The link argument is the hash of
+// the one-time link to consume, or nil.
 func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) (_ fsm.Body, err error) {
 	p := fsm.Passkeys{User: user, Keys: keys}
 	p.MAC, err = a.MAC(p)
@@ -17,7 +17,8 @@ func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) 
 }
 
 // RemovePasskey returns the command that removes the matching passkey, and adds the passkey's id to
-// the call's audit detail. If no passkey matches, it returns the error passed as the argument none.
+// the call's audit detail. If no passkey matches, it returns the error given in the `none`
+// argument.
 func RemovePasskey(
 	a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool,
 ) (fsm.Body, error) {

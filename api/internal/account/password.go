@@ -16,7 +16,8 @@ import (
 type Passwords struct{ Hasher *auth.Hasher }
 
 // StoredHash returns a user's password hash, or "" if the user does not exist, is disabled, or has
-// no password. Verifying against "" takes as long as a wrong password.
+// no password. Verifying a password against "" takes as long as verifying it against a real hash,
+// so timing does not reveal these cases.
 func (p *Passwords) StoredHash(v gate.View, user string) (string, error) {
 	u, ok := v.Store.User(user)
 	if !ok || u.Disabled || len(u.Password) == 0 {
@@ -38,10 +39,12 @@ func passwordAAD(v gate.View, user string) []byte {
 
 // NewPassword is a password that a request sets.
 type NewPassword struct {
-	hash func() (string, error) // computes the hash once across retries; returns "" for no password
+	// returns the hash, or "" for an empty password; cached so that retries do not hash again
+	hash func() (string, error)
 }
 
-// Prepare returns a password that is hashed on first use. An empty password removes the stored one.
+// Prepare returns a NewPassword whose hash is computed on first use. Applying an empty password
+// removes the user's stored password.
 func (p *Passwords) Prepare(ctx context.Context, password []byte) *NewPassword {
 	return &NewPassword{hash: sync.OnceValues(func() (string, error) {
 		if len(password) == 0 {

@@ -7,11 +7,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SearchBudget is the maximum number of records that one request examines.
+// SearchBudget is the maximum number of audit records that one request examines.
 const SearchBudget = 50_000
 
-// FindRecords yields the audit records that match query, newest first. since (inclusive) and until
-// (exclusive) are Unix milliseconds, and before is an exclusive sequence number. 0 means no bound.
+// FindRecords yields the audit records that match the query, newest first. The `since` (inclusive)
+// and `until` (exclusive) arguments are Unix milliseconds, and `before` is an exclusive sequence
+// number. For each of them, 0 means no bound.
 func FindRecords(
 	ctx context.Context, store *fsm.Store, query fsm.AuditQuery, since, until int64, before uint64,
 ) iter.Seq2[fsm.AuditRecord, error] {

@@ -20,15 +20,15 @@ const (
 	HowInject   = "inject"
 	HowOpen     = "open"
 	HowLease    = "lease"
-	HowConnect  = "connect" // a broker got it
+	HowConnect  = "connect" // a credential proxy received the value in order to connect to an upstream server
 	HowCheck    = "upstream.check"
 	HowAdmin    = "lease.admin"
 	HowRotation = "rotation"
 	HowBackup   = "backup"
 )
 
-// ReleaseKinds maps each action that releases a value to its kind of release.
-// TestEveryDecryptionIsAccountedFor fails if new code decrypts values.
+// ReleaseKinds maps each action that releases a value to its kind of release. To keep this map
+// complete, TestEveryDecryptionIsAccountedFor fails when new code that decrypts values is added.
 var ReleaseKinds = map[string]string{
 	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen,
 	string(policy.Lease): HowLease,
@@ -36,19 +36,20 @@ var ReleaseKinds = map[string]string{
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
 }
 
-// Audit details of records that have an action in ReleaseKinds but release no value. These strings
-// are part of the stored format.
+// These audit details mark a record that released no value, even though its action is in
+// ReleaseKinds. They are stored in the audit log, so they must not change.
 const (
 	DetailCompared     = "compared only: no value is shown"
 	DetailNoValues     = "no values"
 	DetailRenew        = "renew"
-	DetailCreatingUser = "making the user"
-	DetailCount        = "connections so far " // a number follows
-	DetailOpens        = "opens connection "   // the same
+	DetailCreatingUser = "creating the user"
+	DetailCount        = "connections so far " // followed by the number of connections
+	DetailOpens        = "opens connection "   // followed by the number of the connection
 )
 
-// DetailThrough starts the audit detail of a credential released to a broker (the credential
-// proxy). The upstream's name follows. It is part of the stored format.
+// DetailThrough, followed by the upstream's name, is the start of the audit detail for a credential
+// that was released to a broker (the credential proxy). It is stored in the audit log, so it must
+// not change.
 const DetailThrough = "through the upstream "
 
 // ReleaseActions returns the audit actions for the given kinds of release, or for all kinds if none
@@ -73,7 +74,8 @@ func IsRelease(rec fsm.AuditRecord) bool {
 		!strings.HasPrefix(detail, DetailCount) && !strings.HasPrefix(detail, DetailOpens)
 }
 
-// UpstreamOf returns the upstream named in the detail of a connect or upstream.check record, or "".
+// UpstreamOf returns the upstream that is named in the detail of a "connect" or "upstream.check"
+// audit record, or "" if there is none.
 func UpstreamOf(detail string) string {
 	_, rest, _ := strings.Cut(detail, DetailThrough)
 	return rest[:strings.IndexAny(rest+" ", ":; ")]
@@ -93,7 +95,7 @@ func TrimDetail(detail string) string {
 }
 
 // ReleasedPart returns the field and the id of the value that an audit detail names. It parses the
-// forms "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and "lease ID …". Any other
+// forms "field F …", "variable V sha256:DIGEST", "id-token:AUDIENCE" and "lease ID …". Any other
 // detail means that all fields were released.
 func ReleasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
@@ -105,16 +107,16 @@ func ReleasedPart(detail string) (field, id string) {
 	case "field":
 		return word, ""
 	case "variable":
-		return word, strings.TrimPrefix(rest, SealedValueID(nil))
+		return word, strings.TrimPrefix(rest, EncryptedVariableID(nil))
 	case "lease":
 		return "", word
 	}
 	return "", ""
 }
 
-// ParseRelease converts an audit record to a Release, ignoring its encrypted part. It returns nil
-// if the record only shows a user configuring a rotation's admin secret, because only the leader
-// receives that value.
+// ParseRelease converts an audit record to a Release, ignoring the record's encrypted part. It
+// returns nil if the record shows a user choosing the admin secret for a rotation. That is not a
+// release, because only the leader receives the value, not the user.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action],
@@ -131,10 +133,10 @@ func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	return r
 }
 
-// DetailIDToken, followed by the audience, is the audit detail of an ID token. It is a stored
-// format.
+// DetailIDToken, followed by the audience, is the audit detail of an ID token. It is stored in the
+// audit log, so it must not change.
 const DetailIDToken = "id-token:"
 
-// SealedValueID returns the id of an encrypted variable's value in audit records and responses,
-// given its SHA-256 digest.
-func SealedValueID(digest []byte) string { return "seal:" + hex.EncodeToString(digest) }
+// EncryptedVariableID returns the ID under which audit records and responses name the encrypted
+// variable with the given SHA-256 digest.
+func EncryptedVariableID(digest []byte) string { return "sha256:" + hex.EncodeToString(digest) }

@@ -1,4 +1,4 @@
-// Package grant determines what a pipeline run may receive: referenced secrets, sealed values,
-// upstreams and ID tokens. The services that release these and the ones that only predict or
-// explain a release share this code, so that they can't disagree.
+// Package grant determines what a pipeline run may receive: referenced secrets, encrypted
+// variables, upstreams and ID tokens. Some services deliver these to the run, and others only
+// predict or explain what it would receive. They all use this package, so that they can't disagree.
 package grant

@@ -14,13 +14,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file expands references to all fields of a secret, hizo://VAULT/PATH#*. Field names are
-// encrypted with their values and can differ between versions, so they are validated on every run,
-// after the release.
+// This file expands references to all fields of a secret (hizo://VAULT/PATH#*) into variables. The
+// field names can't be validated in advance, because they are encrypted with the values and can
+// differ between versions. They are therefore validated on every run, after the secret is
+// decrypted.
 
-// StoredName returns the key under which a pipeline stores a variable. For a reference to all
-// fields this is "*VAULT#PATH" with each '/' replaced by '#', which is not a valid variable name.
-// For any other reference it is variable itself.
+// StoredName returns the key under which a pipeline stores a variable. Normally that is the
+// variable's name. For a reference to all fields, it is "*VAULT#PATH" with each '/' replaced by
+// '#', which can't collide with a valid variable name.
 func StoredName(variable, reference string) string {
 	if ref, _ := name.ParseGrant(reference); ref.Field == name.AllFields {
 		return name.AllFields + strings.ReplaceAll(ref.Resource.String(), "/", "#")
@@ -39,10 +40,11 @@ func DisplayName(stored string) string {
 // maxWarnings limits the warnings about skipped fields in one response.
 const maxWarnings = 32
 
-// FieldExpander expands one run's #* references into variables.
+// FieldExpander expands the wildcard references (hizo://VAULT/PATH#*) of one pipeline run into
+// variables.
 type FieldExpander struct {
 	run      *gate.Run
-	expanded map[string]name.Resource // source secret of each variable
+	expanded map[string]name.Resource // maps each variable name to the secret that it came from
 }
 
 // NewFieldExpander returns an expander for one run. The expander detects duplicate field names
@@ -51,9 +53,10 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 	return &FieldExpander{run: run, expanded: map[string]name.Resource{}}
 }
 
-// Expand returns one reference for each field that becomes a variable. A variable that the pipeline
-// declares takes precedence over a field. A field with a reserved or invalid name is skipped with a
-// warning, so that writing such a field can neither hijack nor break a run.
+// Expand returns one reference for each field that becomes a variable. If the pipeline already
+// declares a variable with a field's name, that field is skipped. A field with a reserved or
+// invalid name is skipped with a warning, so that someone who can write the secret can neither
+// hijack nor break a run.
 func (e *FieldExpander) Expand(
 	all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse,
 ) (refs []Reference, err error) {

@@ -14,7 +14,8 @@ const (
 	MaxIDTokenTTL     = 3600
 )
 
-// LoadAudiences returns the audiences of a pipeline, and adds them to the attempt's read set.
+// LoadAudiences returns the ID token audiences of a pipeline. The attempt is retried if they change
+// before it commits.
 func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudiences, error) {
 	object := fsm.ObjIDAudiences(vault, pipeline)
 	attempt.DependOn(object)
@@ -25,8 +26,8 @@ func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudienc
 	return a, attempt.VerifyMAC(a, a.MAC, object)
 }
 
-// LoadIDProvider returns the provider after verifying its MAC, so a key that an attacker wrote to a
-// node's disk is never published.
+// LoadIDProvider returns the stored ID token provider. It verifies the record's MAC, so that a
+// signing key that an attacker wrote to a node's disk is never published.
 func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	p, ok := v.Store.IDProvider()
 	if !ok {
@@ -36,8 +37,8 @@ func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
 }
 
-// SigningKey returns the provider's URL and its current signing key, and adds the provider to the
-// attempt's read set.
+// SigningKey returns the ID token provider's URL and its current signing key. The attempt is
+// retried if the provider changes before it commits.
 func SigningKey(a *gate.Attempt) (string, fsm.IDKey, error) {
 	a.DependOn(fsm.ObjIDProvider)
 	p, err := LoadIDProvider(a.View)

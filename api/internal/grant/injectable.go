@@ -24,7 +24,8 @@ type Injectable struct {
 	scopes policy.Scopes
 }
 
-// Prepare implements gate.Call.Prepare for a call whose subject is the caller (gate.Call.Self).
+// Prepare implements gate.Call.Prepare for a call whose resource is the caller's own identity (see
+// gate.Call.Self).
 func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	if in.run, err = a.CallerRun(); err != nil {
 		return err
@@ -44,8 +45,8 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	return nil
 }
 
-// Candidates yields the candidate secrets with their vaults in order, starting after the given
-// VAULT/PATH. It stops when ctx is done.
+// Candidates yields each secret that the caller might be allowed to inject, with the name of its
+// vault. It yields them in order, starting after the given VAULT/PATH, and stops when ctx is done.
 func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after string) iter.Seq2[string, fsm.Secret] {
 	named := map[string][]string{} // secret paths, keyed by vault
 	for _, ref := range SecretReferences(in.run) {

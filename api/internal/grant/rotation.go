@@ -8,9 +8,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CheckRevealable denies a call that sends secrets to a rotation or lease target, unless the caller
-// may reveal those secrets. The caller chooses the target server and account, and so could capture
-// what is sent: a password, a new value, or any field configured as the user name.
+// CheckRevealable denies a call that would send secrets to the target server of a rotation or lease
+// role, unless the caller may reveal those secrets. The caller chooses the server and the account,
+// and so could capture anything that is sent there: a password, a new value, or any field
+// configured as the user name.
 func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) error {
 	if kind == "generated" { // generated values are not sent to any server
 		return nil
@@ -33,8 +34,8 @@ func CheckAdminSecret(a *gate.Attempt, kind, admin string) error {
 	return CheckRevealable(a, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})
 }
 
-// RetiresUnix returns the latest time at which the old value is retired, in Unix seconds. It
-// returns 0 unless the rotation is in its grace period.
+// RetiresUnix returns the time by which a rotation will retire the secret's old value, in Unix
+// seconds. It returns 0 unless the rotation is in its grace period.
 func RetiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
 	if r.Attempt.State != fsm.RotationPromoted {
 		return 0

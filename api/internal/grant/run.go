@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// References returns all references that a pipeline grants.
+// References returns all references that occur in a pipeline's variables.
 func References(p *fsm.Pipeline) (list []string) {
 	for _, v := range p.Variables {
 		list = append(list, name.References(v.Reference)...)
@@ -26,14 +26,15 @@ func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// ReleaseBody returns the cheapest command that releases the values in d. Recipients are tracked
-// only for secrets with a rotation, so most secrets can use a simpler command.
+// ReleaseBody returns the cheapest Raft command that releases the values in d. The full
+// fsm.Delivery command also tracks who received a value. That is needed only if a secret has a
+// rotation or the request has a lifetime, so most calls use a simpler command.
 func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
 	case d.Lifetime > 0, slices.ContainsFunc(d.Injection.Refs, rotates):
 		return new(d)
-	case len(d.Injection.SealedValues) > 0:
+	case len(d.Injection.EncryptedVariables) > 0:
 		return new(d.Injection)
 	}
 	return &fsm.ReadVersions{Refs: d.Injection.Refs}
@@ -44,7 +45,8 @@ func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 type Reference struct {
 	name.Reference
 	Variable string
-	Part     bool // part of a composed variable; returned after the requested values
+	// the reference is inside a composed variable; its value is returned after the requested values
+	Part bool
 }
 
 // StoredRef returns the secret version that the reference reads.
@@ -52,7 +54,8 @@ func (r Reference) StoredRef() fsm.Ref {
 	return fsm.Ref{Vault: r.Vault, Path: r.Path, Version: uint32(r.Version)}
 }
 
-// OnOwnPipeline returns the subject for the action "open" on the pipeline that the caller runs.
+// OnOwnPipeline returns the authorization subject for the action "open" on the pipeline that the
+// caller runs.
 func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 	if run.Name == "" {
 		t := gate.OnIdentity(policy.Open, a.Caller.Principal)
@@ -66,7 +69,8 @@ func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 	}
 }
 
-// SecretReferences returns a pipeline's references to secrets, without those to leases.
+// SecretReferences returns a pipeline's references to secrets. It omits references to leases and
+// upstreams.
 func SecretReferences(run *gate.Run) (refs []name.Reference) {
 	for _, text := range References(&run.Pipeline) {
 		if ref, err := name.ParseGrant(text); err == nil {

@@ -19,20 +19,23 @@ func UpstreamResource(u fsm.Upstream) policy.Resource {
 	return policy.Upstream(u.Vault, u.Name).Releasing(u.Secret, u.LeaseRole)
 }
 
-// FindUpstream returns an upstream and whether it exists, and adds it to the attempt's read set.
+// FindUpstream returns an upstream and whether it exists. The attempt is retried if the upstream
+// changes before it commits.
 func FindUpstream(a *gate.Attempt, n name.Upstream) (fsm.Upstream, bool, error) {
 	object := fsm.ObjUpstream(n.Vault, n.Name)
 	a.DependOn(object)
 	u, ok := a.Store.Upstream(n.Vault, n.Name)
-	u.Vault, u.Name = n.Vault, n.Name // an attacker may have copied another upstream to this storage key
+	// Verify the MAC against the requested names. A record that was copied from another upstream
+	// then fails verification.
+	u.Vault, u.Name = n.Vault, n.Name
 	if !ok {
 		return u, false, nil
 	}
 	return u, true, a.VerifyMAC(u, u.MAC, object)
 }
 
-// CheckUpstreamCredentials denies a user who configures or tests an upstream, unless the user may
-// reveal its secrets.
+// CheckUpstreamCredentials returns a denial unless the caller may reveal the upstream's secrets. It
+// is called when a user configures or tests an upstream.
 func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	if u.Secret != "" {
 		if err := CheckAdminSecret(a, "", u.Vault+"/"+u.Secret); err != nil {
@@ -45,18 +48,18 @@ func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	a.DependOn(fsm.ObjLeaseRole(u.Vault, u.LeaseRole))
 	role, ok := a.Store.LeaseRole(u.Vault, u.LeaseRole)
 	if !ok {
-		return apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`",
+		return apierror.NotFound("lease role %s/%s not found: create it with `hizo lease role put`",
 			u.Vault, u.LeaseRole)
 	}
 	if role.Target != u.Kind {
-		return apierror.Invalid("lease_role", "the lease role %s/%s makes users of %s: take an upstream of that kind",
+		return apierror.Invalid("lease_role", "the lease role %s/%s creates users of %s: use an upstream of that kind",
 			u.Vault, u.LeaseRole, role.Target)
 	}
 	return CheckAdminSecret(a, role.Target, role.AdminVault+"/"+role.AdminPath)
 }
 
-// UsedFields returns the fields of an upstream's secret that a broker receives. It returns nil if
-// this build cannot parse the options.
+// UsedFields returns the fields of an upstream's secret that the credential proxy receives. It
+// returns nil if this version of Hizo cannot parse the upstream's options.
 func UsedFields(u fsm.Upstream) []string {
 	p, err := proxy.New(u.Kind, u.Options.Map())
 	if err != nil {
@@ -67,19 +70,20 @@ func UsedFields(u fsm.Upstream) []string {
 	})
 }
 
-// UpstreamUse is the state of one call by a broker or by `hizo upstream check`.
+// UpstreamUse holds the state of one API call that uses an upstream. The call comes from a
+// credential proxy or from `hizo upstream check`.
 type UpstreamUse struct {
 	Name  name.Upstream
 	check bool
 
-	// The following fields are reset in each attempt. They are set only for an authorized caller,
-	// so that other callers learn nothing about the upstream.
+	// The following fields are reset whenever the call is retried. They are set only for an
+	// authorized caller, so that other callers learn nothing about the upstream.
 	Stored fsm.Upstream
 	Found  bool
 }
 
-// UseUpstream validates the name of an upstream, and returns an UpstreamUse for it. Set check for
-// `hizo upstream check`.
+// UseUpstream validates the name of an upstream, and returns an UpstreamUse for it. Set the check
+// argument if the call comes from `hizo upstream check`.
 func UseUpstream(vault, upstream string, check bool) (*UpstreamUse, error) {
 	n, err := request.ParseUpstream(vault, upstream)
 	return &UpstreamUse{Name: n, check: check}, err
@@ -93,7 +97,9 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	if u.check {
 		t.Action = policy.UpstreamCheck
 	}
-	a.DependOn(fsm.ObjPolicies) // the gate must use the same policies as Allows
+	// The policies are evaluated twice: by Allows below, and later by package gate. Retry the call
+	// if they change in between.
+	a.DependOn(fsm.ObjPolicies)
 	if err := a.SetSubjects([]gate.Subject{t}); err != nil {
 		return err
 	}
@@ -112,8 +118,10 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	return err
 }
 
-// RecordRelease makes the audit record name the released secret or lease role, because auditors
-// search by that name. The policies are still evaluated for the upstream.
+// RecordRelease makes the audit record name the upstream's secret or lease role instead of the
+// upstream, because auditors search by that name. The `what` argument is the secret's path or the
+// role's name, and is empty if no value is released. The policies are still evaluated for the
+// upstream.
 func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	if what != "" {
 		a.Subjects[0].Name, a.Subjects[0].Detail = u.Name.Vault+"/"+what, auditquery.DetailThrough+u.Name.String()
@@ -180,9 +188,9 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
 }
 
-// SetConsumerSubjects is like SetSubjects, for the secrets that a consumer reports using. It also
-// grants a secret if the caller may connect to an upstream that uses the secret. This extra grant
-// applies only to consumer calls.
+// SetConsumerSubjects is like Attempt.SetSubjects, for the secrets that a consumer reports using.
+// In addition, it marks a secret as granted if the caller may connect to an upstream that uses the
+// secret. Only the calls that track consumers get this extra permission.
 func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	if err := a.SetSubjects(subjects); err != nil {
 		return err
@@ -200,11 +208,12 @@ func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 		list := UpstreamsWith(a.Store, of, "")
 		at := slices.IndexFunc(list, func(u fsm.Upstream) bool {
 			connect := gate.Subject{Action: policy.Connect, Resource: UpstreamResource(u), Name: u.Vault + "/" + u.Name}
-			allowed, _ := a.Allows(connect) // the gate reports policy errors itself
+			// ignore the error: package gate reports it when it authorizes the call
+			allowed, _ := a.Allows(connect)
 			return allowed
 		})
 		if at < 0 {
-			return nil // the call is denied regardless of the other secrets
+			return nil // this secret is denied, so the whole call will be; skip the remaining secrets
 		}
 		u, _, err := FindUpstream(a, name.Upstream{Vault: list[at].Vault, Name: list[at].Name})
 		if err != nil {
@@ -215,7 +224,8 @@ func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	return nil
 }
 
-// UpstreamsWith returns the upstreams that release a secret, or one field of it.
+// UpstreamsWith returns the upstreams that take their credential from the given secret. If a field
+// is given, it returns only the upstreams that use that field.
 func UpstreamsWith(store *fsm.Store, of name.Resource, field string) (list []fsm.Upstream) {
 	for _, u := range store.UpstreamsAfter(of.Vault, "") {
 		if u.Secret == of.Path && (field == "" || slices.Contains(UsedFields(u), field)) {

@@ -1,3 +1,3 @@
 // Package request contains the request handling that all services share: limits, validation of
-// names and lifetimes, pagination, and the subjects that the gate authorizes.
+// names and lifetimes, pagination, and constructors for authorization subjects (gate.Subject).
 package request

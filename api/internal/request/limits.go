@@ -6,7 +6,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/transport/limit"
+	"github.com/hizo/hizo/api/ratelimit"
 )
 
 // Limits bound request sizes, request rates and the resources that clients may hold. Zero values
@@ -14,55 +14,59 @@ import (
 type Limits struct {
 	Message  int // maximum size of a gRPC message in bytes, in both directions
 	Small    int // maximum request size in bytes for methods that take no secret values
-	Value    int // maximum size of a version in bytes, including field names
-	Fields   int // maximum number of fields per version
+	Value    int // maximum size of a secret version in bytes, including field names
+	Fields   int // maximum number of fields per secret version
 	Text     int // maximum size in bytes of a reason or other free text
 	ListPage int // maximum number of items per page
 	Refs     int // maximum number of references per Inject call
 	Versions int // maximum number of versions per Delete, Undelete or Destroy call
 	Policy   int // maximum size of a policy in bytes
 
-	Rotations int // maximum total size of all rotations in bytes; the leader keeps them in memory
+	Rotations int // maximum total size of all stored rotations in bytes; the leader keeps them in memory
 
-	Streams   uint32        // concurrent calls per connection
+	Streams   uint32        // maximum number of concurrent calls per connection
 	Handshake time.Duration // timeout of a TLS handshake
-	Tails     int           // open audit tails and exports
-	Waits     int           // calls waiting for a leader; further calls are rejected immediately
-	Wait      time.Duration // how long a call waits for a leader
+	Tails     int           // maximum number of open streams that tail or export the audit log
+	// maximum number of calls that wait for a leader; further calls are rejected immediately
+	Waits int
+	Wait  time.Duration // how long a call waits for a leader
 
-	// Maximum numbers of open streams of authenticated clients. One principal may use half of
-	// WebRequests and a quarter of OpenStreams.
+	// OpenStreams limits the open streams of authenticated clients. WebRequests limits their
+	// concurrent web UI requests. One principal may use a quarter of OpenStreams and half of
+	// WebRequests.
 	OpenStreams, WebRequests int
 	TokenCheck               time.Duration // interval at which the token of a stream is revalidated
 
-	Watchers, WatchersEach int           // open watches per node, and per principal
+	// maximum number of open watch streams per node and per principal, respectively
+	Watchers, WatchersEach int
 	SlowWatch              time.Duration // a watch is closed if its client does not read for this long
 	LeaderlessWatch        time.Duration // watches are closed if the node has no leader for this long
 	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
-	// Half of the slots of each limit below are reserved for recently authenticated clients.
+	// For each of the next four limits, half of the slots are reserved for recently authenticated
+	// clients.
 	Connections          int // open connections
 	UnauthenticatedCalls int // concurrent calls without a valid token
-	Ceremonies           int // concurrent unauthenticated calls that initialize or unseal; a separate pool
-	Health               int // concurrent health checks; a separate pool
+	// concurrent unauthenticated calls that initialize or unseal; limited separately from other
+	// calls
+	Ceremonies int
+	Health     int // concurrent health checks; limited separately from other calls
 
 	RequestReadTimeout time.Duration // time allowed for receiving a request message
 	// time allowed for an unauthenticated call after its message has arrived
-	UnauthenticatedCallTimeout       time.Duration
-	UnauthenticatedConnectionTimeout time.Duration // lifetime of a connection from a network without a recent login
-	// CPU time burst for a network without a recent login; password hashing has a separate budget
-	// of this size
+	UnauthenticatedCallTimeout time.Duration
+	// maximum lifetime of a connection if no client in its network has logged in recently
+	UnauthenticatedConnectionTimeout time.Duration
+	// Credit is the CPU time that requests from one network may use in a burst, if no client in
+	// that network has logged in recently. Password hashing has a separate budget of the same size.
 	Credit time.Duration
-	// bytes being received from authenticated clients; unread responses have a separate limit of
-	// this size
+	// Incoming limits the total bytes of requests that are being received from authenticated
+	// clients. Responses that clients have not read yet have a separate limit of the same size.
 	Incoming int
 
-	Principal limit.Rate          // request rate per principal
-	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
-	Denials   limit.Rate          // rate of individually audited denials per principal; the rest are aggregated
-	Anonymous limit.LimiterConfig // rate limits for unauthenticated requests
+	Rates ratelimit.Config // request rate limits
 
-	Hashing int // concurrent argon2id computations
+	Hashing int // maximum number of concurrent password hash computations (argon2id)
 }
 
 // defaultLimits are documented in docs/limits.md.
@@ -101,16 +105,11 @@ var defaultLimits = Limits{
 	Credit:                           time.Second,
 	Incoming:                         128 << 20,
 
-	Principal: limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000},
-	Self:      limit.Rate{Every: 100 * time.Millisecond, Burst: 50},
-	Denials:   limit.Rate{Every: 200 * time.Millisecond, Burst: 50},
-	Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 100 * time.Millisecond, Burst: 60}},
-
 	Hashing: 2,
 }
 
-// largeMethods are the methods whose messages carry values, sealed values, keys or hundreds of
-// paths. Their messages may be as large as Limits.Message.
+// largeMethods are the methods whose messages carry values, encrypted variables, keys or hundreds
+// of paths. Their messages may be as large as Limits.Message.
 var largeMethods = map[string]bool{
 	hizov1.SecretService_Put_FullMethodName:                       true,
 	hizov1.SecretService_Update_FullMethodName:                    true,
@@ -135,37 +134,40 @@ func (l *Limits) MaxRequestSize(method string) int {
 // WithDefaults returns the limits with each zero value replaced by its default.
 func (l Limits) WithDefaults() Limits {
 	d := defaultLimits
-	return Limits{
-		Message: cmp.Or(l.Message, d.Message), Small: cmp.Or(l.Small, d.Small), Value: cmp.Or(l.Value, d.Value),
-		Fields: cmp.Or(l.Fields, d.Fields), Text: cmp.Or(l.Text, d.Text),
-		ListPage: cmp.Or(l.ListPage, d.ListPage), Refs: cmp.Or(l.Refs, d.Refs),
-		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations,
-			d.Rotations),
-		Streams:   cmp.Or(l.Streams, d.Streams),
-		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
-		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
-		OpenStreams: cmp.Or(l.OpenStreams, d.OpenStreams), WebRequests: cmp.Or(l.WebRequests, d.WebRequests),
-		TokenCheck: cmp.Or(l.TokenCheck, d.TokenCheck),
-		Watchers:   cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
-		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LeaderlessWatch: cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch),
-		Heartbeat:   cmp.Or(l.Heartbeat, d.Heartbeat),
-		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls,
-			d.UnauthenticatedCalls),
-		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health),
-		UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout,
-			d.UnauthenticatedConnectionTimeout),
-		RequestReadTimeout: cmp.Or(l.RequestReadTimeout,
-			d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(
-			l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),
-		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials,
-			d.Denials),
-		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit,
-			d.Credit),
-	}
-}
-
-func anonymous(l, d limit.LimiterConfig) limit.LimiterConfig {
-	l.Address = cmp.Or(l.Address, d.Address)
+	l.Message = cmp.Or(l.Message, d.Message)
+	l.Small = cmp.Or(l.Small, d.Small)
+	l.Value = cmp.Or(l.Value, d.Value)
+	l.Fields = cmp.Or(l.Fields, d.Fields)
+	l.Text = cmp.Or(l.Text, d.Text)
+	l.ListPage = cmp.Or(l.ListPage, d.ListPage)
+	l.Refs = cmp.Or(l.Refs, d.Refs)
+	l.Versions = cmp.Or(l.Versions, d.Versions)
+	l.Policy = cmp.Or(l.Policy, d.Policy)
+	l.Rotations = cmp.Or(l.Rotations, d.Rotations)
+	l.Streams = cmp.Or(l.Streams, d.Streams)
+	l.Handshake = cmp.Or(l.Handshake, d.Handshake)
+	l.Tails = cmp.Or(l.Tails, d.Tails)
+	l.Waits = cmp.Or(l.Waits, d.Waits)
+	l.Wait = cmp.Or(l.Wait, d.Wait)
+	l.OpenStreams = cmp.Or(l.OpenStreams, d.OpenStreams)
+	l.WebRequests = cmp.Or(l.WebRequests, d.WebRequests)
+	l.TokenCheck = cmp.Or(l.TokenCheck, d.TokenCheck)
+	l.Watchers = cmp.Or(l.Watchers, d.Watchers)
+	l.WatchersEach = cmp.Or(l.WatchersEach, d.WatchersEach)
+	l.SlowWatch = cmp.Or(l.SlowWatch, d.SlowWatch)
+	l.LeaderlessWatch = cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch)
+	l.Heartbeat = cmp.Or(l.Heartbeat, d.Heartbeat)
+	l.Connections = cmp.Or(l.Connections, d.Connections)
+	l.UnauthenticatedCalls = cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls)
+	l.Ceremonies = cmp.Or(l.Ceremonies, d.Ceremonies)
+	l.Health = cmp.Or(l.Health, d.Health)
+	l.RequestReadTimeout = cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout)
+	l.UnauthenticatedCallTimeout = cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout)
+	l.UnauthenticatedConnectionTimeout = cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout)
+	l.Credit = cmp.Or(l.Credit, d.Credit)
+	l.Incoming = cmp.Or(l.Incoming, d.Incoming)
+	l.Hashing = cmp.Or(l.Hashing, d.Hashing)
+	l.Rates = l.Rates.WithDefaults()
 	return l
 }
 

@@ -28,10 +28,10 @@ func ParsePipeline(vault, pipeline string) (name.PipelineName, error) {
 
 // PipelineNotFound returns the error for a pipeline that does not exist.
 func PipelineNotFound(p name.PipelineName) error {
-	return apierror.NotFound("there is no pipeline %s: create it with `hizo pipeline create`", p)
+	return apierror.NotFound("pipeline %s not found: create it with `hizo pipeline create`", p)
 }
 
-// FieldNotFound returns the error for a field of a secret that does not exist.
+// FieldNotFound returns the error for a secret that does not have the given field.
 func FieldNotFound(secret, field string) error {
 	return apierror.NotFound("%s has no field %s", secret, field)
 }
@@ -44,5 +44,5 @@ func ParseUpstream(vault, upstream string) (name.Upstream, error) {
 // UpstreamNotFound returns the error for an upstream that does not exist.
 func UpstreamNotFound(n name.Upstream) error {
 	return apierror.NotFound(
-		"there is no upstream %s: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
+		"upstream %s not found: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
 }

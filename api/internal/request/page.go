@@ -11,8 +11,9 @@ import (
 )
 
 // In this file, a list is a sequence of items with their cursors. A client passes an item's cursor
-// as "after" to continue after that item. Cursors are names, not offsets, so an item that exists
-// throughout is listed exactly once, regardless of concurrent changes.
+// as "after" to continue after that item. Cursors are names, not offsets. An item that exists
+// during the whole listing therefore appears exactly once, even if other items are added or
+// removed.
 
 // Page tracks how many items and bytes still fit in one page of a list.
 type Page struct {
@@ -34,8 +35,8 @@ func (r *Page) Add(size int) bool {
 	return true
 }
 
-// FillPage converts the items of a list until the page is full. next is the cursor of the following
-// page, or "" at the end of the list.
+// FillPage converts the items of a list with the `show` function until the page is full, and
+// returns them. It also returns the cursor of the following page, or "" at the end of the list.
 func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show func(T) M) (items []M, next string) {
 	for cursor, item := range list {
 		m := show(item)
@@ -47,8 +48,8 @@ func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show f
 	return items, ""
 }
 
-// MaxResponseSize returns the size limit of a response in bytes. It leaves room for names and
-// proofs in addition to a secret value.
+// MaxResponseSize returns the size limit of a response in bytes. The limit is twice that of a
+// request, because a response may carry names and proofs in addition to a secret value.
 func (l *Limits) MaxResponseSize() int { return 2 * l.Message }
 
 // SortedAfter returns the items whose cursors sort after the given one, in order. Cursors must be
@@ -69,8 +70,8 @@ func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq
 	}
 }
 
-// IterateIndex turns a paged store index into a list. It reads one item at a time, because the
-// index returns only the cursor of the last item read.
+// IterateIndex turns a paginated store lookup into a sequence of items with their cursors. It reads
+// one item at a time, because the lookup returns a cursor only for the last item of each page.
 func IterateIndex[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for cursor := after; ; {
@@ -83,11 +84,11 @@ func IterateIndex[T any](after string, read func(after string, limit int) ([]T, 
 	}
 }
 
-// AsIs is the identity conversion, for use with FillPage.
+// AsIs returns its argument. Pass it to FillPage if the items need no conversion.
 func AsIs[M proto.Message](m M) M { return m }
 
-// TruncateLines drops lines beyond half the size of a page, so that three such lists fit in a
-// response. It appends a line that says how many were omitted.
+// TruncateLines keeps as many lines as fit into half of Limits.Message, so that three truncated
+// lists fit in one response. If it drops lines, it appends a line that says how many.
 func (l *Limits) TruncateLines(lines []string) []string {
 	r := Page{items: l.ListPage, bytes: l.Message / 2}
 	for i, line := range lines {
@@ -98,8 +99,8 @@ func (l *Limits) TruncateLines(lines []string) []string {
 	return lines
 }
 
-// MostUrgent moves the urgent items to the front, and keeps as many as TruncateLines would. It also
-// returns the number of omitted items.
+// MostUrgent moves the urgent items to the front, and truncates the list to the same limits as
+// TruncateLines. It also returns the number of omitted items.
 func MostUrgent[M proto.Message](l *Limits, items []M, urgent func(M) bool) (kept []M, omitted uint32) {
 	r := Page{items: l.ListPage, bytes: l.Message / 2}
 	for _, first := range []bool{true, false} {

@@ -64,13 +64,13 @@ func Truncate(text string, most int) string {
 	return strings.ToValidUTF8(text[:most], "") + "…"
 }
 
-// MaxClaimBytes bounds how much of a claim an audit record shows, in bytes.
+// MaxClaimBytes is the number of bytes of a JWT claim that an audit record shows at most.
 const MaxClaimBytes = 512
 
 // FormatTime formats Unix milliseconds as RFC 3339 in UTC.
 func FormatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// PolicyNames returns the sorted names of the policies that statements belong to.
+// PolicyNames returns the sorted names of the policies that contain the given statements.
 func PolicyNames(statements []string) (names []string) {
 	for _, id := range statements {
 		names = append(names, policy.PolicyOf(id))

@@ -12,7 +12,8 @@ func WithWatchStarted(ctx context.Context, started func()) context.Context {
 }
 
 // NotifyWatchStarted tells the HTTP handler of a watch that the caller's permissions and cursor
-// were accepted. A watch with a cursor sends no message at that point. Over gRPC it does nothing.
+// were accepted. The handler can't wait for the first message instead, because a watch that resumes
+// from a cursor sends none at the start. Over gRPC, NotifyWatchStarted does nothing.
 func NotifyWatchStarted(ctx context.Context) {
 	if started, ok := ctx.Value(watchStartedKey{}).(func()); ok {
 		started()

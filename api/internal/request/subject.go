@@ -6,27 +6,27 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// OnIssuer returns the subject of an action on an issuer.
+// OnIssuer returns the authorization subject for an action on an issuer.
 func OnIssuer(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: "issuer/" + n}
 }
 
-// OnBinding returns the subject of an action on a claim binding.
+// OnBinding returns the authorization subject for an action on a claim binding.
 func OnBinding(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: "binding/" + n}
 }
 
-// OnPipeline returns the subject of an action on a pipeline.
+// OnPipeline returns the authorization subject for an action on a pipeline.
 func OnPipeline(action policy.Action, p name.PipelineName, detail string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.Pipeline(p.Vault, p.Name), Name: p.String(), Detail: detail}
 }
 
-// OnPolicy returns the subject of an action on a policy.
+// OnPolicy returns the authorization subject for an action on a policy.
 func OnPolicy(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: "policy/" + n}
 }
 
-// OnSecret returns the subject of an action on a secret.
+// OnSecret returns the authorization subject for an action on a secret.
 func OnSecret(action policy.Action, vault, path string) (gate.Subject, error) {
 	if _, err := name.Vault(vault); err != nil {
 		return gate.Subject{}, err
@@ -37,14 +37,14 @@ func OnSecret(action policy.Action, vault, path string) (gate.Subject, error) {
 	return gate.Subject{Action: action, Resource: policy.Secret(vault, path), Name: vault + "/" + path}, nil
 }
 
-// OnSSOAccount returns the subjects for unbinding a user's single sign-on account.
+// OnSSOAccount returns the authorization subjects for unbinding a user's single sign-on account.
 func OnSSOAccount(p name.Principal) []gate.Subject {
 	return []gate.Subject{{
 		Action: policy.BindingDelete, Resource: policy.System(), Name: p.String(), Detail: "account for single sign-on",
 	}}
 }
 
-// OnUpstream returns the subject of an action on an upstream.
+// OnUpstream returns the authorization subject for an action on an upstream.
 func OnUpstream(action policy.Action, n name.Upstream) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.Upstream(n.Vault, n.Name), Name: n.String()}
 }

@@ -1,4 +1,5 @@
-// Package spelling lists the encodings in which a value may appear in output.
+// Package spelling lists the encodings in which a secret value may appear in output, so that they
+// can be masked.
 package spelling
 
 import (
@@ -12,12 +13,14 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MinLen is the minimum length in bytes at which a value's lines and encodings are worth masking.
-// Without a minimum, the line "}" of a key file would mask every brace in the output.
+// MinLen is the minimum length in bytes of a line or an encoding of a secret value that is masked.
+// Without a minimum, the line "}" of a JSON key file would cause every "}" in the output to be
+// masked.
 const MinLen = 4
 
-// Of returns other forms of a value: its lines, and its base64, URL, hexadecimal, JSON and Go
-// encodings. Forms may repeat or be shorter than MinLen. The caller clears them.
+// Of returns the other forms in which a value may appear: its lines, and its base64, URL,
+// hexadecimal, JSON and Go encodings. Forms may repeat or be shorter than MinLen. The caller must
+// clear them after use.
 func Of(v []byte) [][]byte {
 	out := [][]byte{
 		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
@@ -27,7 +30,8 @@ func Of(v []byte) [][]byte {
 		bytes.ToUpper([]byte(hex.EncodeToString(v))),
 	}
 	out = append(out, base64Forms(v)...)
-	for _, quoting := range []string{"url", "pgpass"} { // encodings that a value can have in a composed variable
+	// escapings that are applied when a value is substituted into a template
+	for _, quoting := range []string{"url", "pgpass"} {
 		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
 			out = append(out, quoted)
 		}
@@ -60,9 +64,9 @@ func Of(v []byte) [][]byte {
 	return out
 }
 
-// base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the
-// characters that encode v inside the base64 of a longer text, such as "user:password", for each of
-// the three possible alignments.
+// base64Forms returns v in standard and URL-safe base64, with and without padding. It also returns
+// the substrings that v produces when it is encoded as part of a longer text, such as
+// "user:password". There is one such substring for each of the three possible byte alignments.
 func base64Forms(v []byte) [][]byte {
 	var out [][]byte
 	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {

@@ -104,8 +104,8 @@ forbid (principal, action in [Hizo::Action::"cluster.members", Hizo::Action::"cl
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-security-engineers-change-who-unseals")
-@reason("only the role SecurityEngineer rotates a vault's key by hand and says who the operators are")
-forbid (principal, action in [Hizo::Action::"vault.rotate-key", Hizo::Action::"keys.operators"], resource)
+@reason("only the role SecurityEngineer rotates a vault's key by hand and says who the key holders are")
+forbid (principal, action in [Hizo::Action::"vault.rotate-key", Hizo::Action::"keys.holders"], resource)
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-operators-rotate-keys")
@@ -169,7 +169,7 @@ forbid (
   action in [
     Hizo::Action::"pipeline.create", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
     Hizo::Action::"pipeline.set", Hizo::Action::"pipeline.key", Hizo::Action::"pipeline.rotate-key",
-    Hizo::Action::"pipeline.revoke-seal", Hizo::Action::"pipeline.reseal"
+    Hizo::Action::"pipeline.revoke-encrypted", Hizo::Action::"pipeline.reencrypt"
   ],
   resource
 )
@@ -212,7 +212,7 @@ unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
 @reason("only the roles Operator and SecurityEngineer see, retry and clear users that could not be dropped")
 forbid (
   principal,
-  action in [Hizo::Action::"lease.dead.list", Hizo::Action::"lease.dead.retry", Hizo::Action::"lease.dead.clear"],
+  action in [Hizo::Action::"lease.failed.list", Hizo::Action::"lease.failed.retry", Hizo::Action::"lease.failed.clear"],
   resource
 )
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };

@@ -60,7 +60,7 @@ permit (
   resource
 );
 
-// Rotating keys releases nothing; who the operators are decides who can open
+// Rotating keys releases nothing; who the key holders are decides who can open
 // the cluster, so that is not the Operator's to say.
 @id("shipped/operator-keys")
 permit (
@@ -74,7 +74,7 @@ permit (
 permit (principal, action == Hizo::Action::"id-token.publish", resource)
 when { principal in Hizo::Role::"SecurityEngineer" || principal is Hizo::Workload && context.granted };
 
-// A backup opens with the operators' shares only: making one releases nothing.
+// A backup opens with the key holders' shares only: making one releases nothing.
 @id("shipped/operator-backups")
 permit (
   principal in Hizo::Role::"Operator",
@@ -94,7 +94,7 @@ permit (
   principal in Hizo::Role::"SecurityEngineer",
   action in [
     Hizo::Action::"vault.rotate-key", Hizo::Action::"keys.rotate", Hizo::Action::"keys.schedule", Hizo::Action::"keys.list",
-    Hizo::Action::"keys.confirm", Hizo::Action::"keys.operators"
+    Hizo::Action::"keys.confirm", Hizo::Action::"keys.holders"
   ],
   resource
 );
@@ -138,11 +138,11 @@ when { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"Operator"
 @id("shipped/everybody")
 permit (
   principal,
-  action in [Hizo::Action::"whoami", Hizo::Action::"now", Hizo::Action::"find", Hizo::Action::"cluster.status"],
+  action in [Hizo::Action::"whoami", Hizo::Action::"status", Hizo::Action::"search", Hizo::Action::"cluster.status"],
   resource
 );
 
-// One's own password, passkeys and tokens, and why one was refused.
+// One's own password, passkeys and tokens, and why one was rejected.
 @id("shipped/oneself")
 permit (
   principal,
@@ -180,7 +180,7 @@ permit (
   action in [
     Hizo::Action::"pipeline.create", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
     Hizo::Action::"pipeline.set", Hizo::Action::"pipeline.key", Hizo::Action::"pipeline.rotate-key",
-    Hizo::Action::"pipeline.revoke-seal", Hizo::Action::"pipeline.reseal"
+    Hizo::Action::"pipeline.revoke-encrypted", Hizo::Action::"pipeline.reencrypt"
   ],
   resource
 )
@@ -208,10 +208,10 @@ permit (principal, action in [Hizo::Action::"lease.list", Hizo::Action::"lease.r
 when { resource == principal };
 
 // A user that could not be dropped is the Operator's business too: it takes a reachable server.
-@id("shipped/operator-dead-leases")
+@id("shipped/operator-failed-leases")
 permit (
   principal,
-  action in [Hizo::Action::"lease.dead.list", Hizo::Action::"lease.dead.retry", Hizo::Action::"lease.dead.clear"],
+  action in [Hizo::Action::"lease.failed.list", Hizo::Action::"lease.failed.retry", Hizo::Action::"lease.failed.clear"],
   resource
 )
 when { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };

@@ -40,7 +40,8 @@ func (c *chunkWriter) flush() error {
 	return c.send(bytes.Clone(c.buf.Bytes()))
 }
 
-// Export streams an export (docs/audit-format.md). The private parts of the records stay encrypted.
+// Export streams the audit log in the format of docs/audit-format.md. The encrypted part of each
+// record is not decrypted.
 func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingServer[hizov1.ExportChunk]) error {
 	if err := s.open.TryAcquire(); err != nil {
 		return err
@@ -56,7 +57,7 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 		newest, ok := res.Store.LatestCheckpoint()
 		if !ok {
 			return apierror.NotFound(
-				"there is no signed checkpoint yet: try again in a few seconds, or name an end with --to")
+				"no checkpoint has been signed yet: try again in a few seconds, or name an end with --to")
 		}
 		to = newest.Size
 	}
@@ -87,8 +88,8 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	return out.flush()
 }
 
-// prunedError returns the error for an audit record that was pruned. The argument next is advice
-// for the client.
+// prunedError returns the error for an audit record that was pruned. The `next` argument tells the
+// client what to do instead.
 func prunedError(store *fsm.Store, seq uint64, next string) error {
 	first, since := store.AuditFirst(), ""
 	for rec, err := range store.AuditRecords(first, first+1) {

@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file rejects queries with a mistyped name, because an empty result would be mistaken for "no
-// access". A name is valid if it occurs in the state or in any audit record.
+// This file rejects audit queries with a mistyped name. Such a query would find nothing, and the
+// auditor would wrongly conclude that no access took place. A name is valid if it occurs in the
+// cluster's state or in any audit record.
 
 // maxCandidates limits the names of one kind that are searched for a spelling suggestion.
 const maxCandidates = 10_000
@@ -26,7 +27,7 @@ const maxCandidates = 10_000
 // auditSynonyms maps terms from other tools to those of the audit log.
 var auditSynonyms = map[string][]string{
 	"read": {"reveal", "inject"}, "get": {"reveal", "inject"}, "export": {"reveal", "audit.export"}, "run": {"inject"},
-	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"}, "seal": {"open"},
+	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"}, "decrypt": {"open"},
 	"refused": {"denied"}, "rejected": {"denied"}, "forbidden": {"denied"}, "deny": {"denied"},
 	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
 }
@@ -34,8 +35,9 @@ var auditSynonyms = map[string][]string{
 // maxTypos is the largest edit distance that still counts as a typo.
 const maxTypos = 2
 
-// unknownName returns the error for an unknown word, with spelling suggestions. It quotes the word
-// only if it is a synonym or a typo, because anything else may be a pasted secret.
+// unknownName returns the error for an unknown filter value, with spelling suggestions. It quotes
+// the value only if it is a synonym or a misspelling of a known value. Anything else may be a
+// secret that was pasted by mistake.
 func unknownName(filter, word string, known []string) *apierror.Error {
 	meant, typos := auditSynonyms[strings.ToLower(word)], 0
 	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
@@ -59,7 +61,7 @@ func checkWord(filter, word string, known ...string) error {
 	return unknownName(filter, word, known)
 }
 
-// checkInLog rejects a filter value unless the query finds an audit record.
+// checkInLog returns an "unknown name" error for a filter value if the query finds no audit record.
 func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
 		return err
@@ -112,7 +114,9 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 			if strings.Contains(principal, "/") {
 				return all
 			}
-			byName := map[string][]string{} // compare without the kind prefix, which the caller omitted
+			// The caller omitted the "user/" or "workload/" prefix, so compare the names without
+			// it.
+			byName := map[string][]string{}
 			for _, p := range all {
 				who := p[strings.IndexByte(p, '/')+1:]
 				byName[who] = append(byName[who], p)
@@ -228,7 +232,8 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource,
 				vault, cmp.Or(u.LeaseRole, u.Secret))
 		}
-		// A failed request with the same typo does not make the name valid.
+		// Consider only successful requests. Otherwise an earlier failed request with the same typo
+		// would make the name look valid.
 		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: auditquery.Succeeded,
 			Actions: append(auditquery.ReleaseActions(),
 				string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete),
@@ -257,8 +262,8 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 	return cmp.Or(q.checkPrincipal(req.Principal), q.checkField(vault, path, req.Field))
 }
 
-// checkField accepts a field that occurs in a readable version, among a pipeline's variables, or in
-// an audit record.
+// checkField returns an error unless the field name occurs in a readable version of the secret,
+// among a pipeline's variables, or in an audit record.
 func (q *auditRequest) checkField(vault, path, field string) error {
 	if field == "" {
 		return nil
@@ -300,11 +305,11 @@ func (q *auditRequest) checkField(vault, path, field string) error {
 }
 
 // recordedActions returns the policy actions and the internal audit actions. The list is used only
-// for spelling suggestions; a search also finds actions that are missing here.
+// for spelling suggestions, so an action that is missing here can still be searched for.
 func recordedActions() []string {
 	all := strings.Fields(`access.approve access.enroll approve authenticate authorize backup backup.drop clock.jump cluster.clean-up
-		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
-		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
+		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login key-holders.commit recover remove restore
+		root.rotate rotation.apply rotation.fail rotation.abandon rotation.grace rotation.promote rotation.retire rotation.stage
 		rotation.verify share.release unseal audit.prune sink.enact sink.open sink.skip`)
 	for _, a := range policy.Actions() {
 		all = append(all, string(a))

@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// pagedRequest is a Search, Who or What request, without its limit and continuation.
+// pagedRequest is the request of an audit query (the Search, Who or What method), with its page
+// limit and continuation token removed.
 type pagedRequest interface {
 	proto.Message
 	GetSinceUnixMs() int64
@@ -29,8 +30,8 @@ type pagedRequest interface {
 	GetBefore() uint64
 }
 
-// auditRequest holds the state of one Search, Who or What call. Only the first page of a query is
-// audited.
+// auditRequest holds the state of one audit query (a call to the Search, Who or What method). Only
+// the first page of a query is itself audited.
 type auditRequest struct {
 	*gate.Result
 	ctx  context.Context
@@ -39,11 +40,12 @@ type auditRequest struct {
 	req  pagedRequest
 }
 
-// clientClockAhead is how far a query's start time may be ahead of cluster time.
+// clientClockAhead is the tolerated clock skew: how far a query's start time may be ahead of
+// cluster time.
 const clientClockAhead = 5 * time.Minute
 
-// beginRequest authorizes and audits a query. filters are the request's string filters, whose
-// length it checks.
+// beginRequest authorizes and audits a query. It also checks the length of the given filter
+// strings.
 func (s *Service) beginRequest(
 	ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string,
 ) (*auditRequest, error) {
@@ -57,7 +59,9 @@ func (s *Service) beginRequest(
 	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
 	res, err := s.gate.Continue(ctx, call, req, continuation)
 	if since := req.GetSinceUnixMs(); err == nil && since > res.Now+clientClockAhead.Milliseconds() {
-		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records in the future
+		// Reject a start time in the future, unless some records are dated that late. Such records
+		// exist if the cluster's clock was once ahead.
+		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 {
 			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s",
 				request.FormatTime(since), request.FormatTime(res.Now))
 		}
@@ -76,9 +80,9 @@ func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, 
 		q.req.GetBefore())
 }
 
-// fillResultPage converts audit records to rows until the page is full or SearchBudget is
-// exhausted. The row function returns nil to skip a record. The result next is the exclusive upper
-// sequence number for the next page, or 0 if this page is the last.
+// fillResultPage converts audit records to rows until the page is full or it has examined
+// SearchBudget records. The row function returns nil to skip a record. The `next` result is the
+// sequence number below which the next page starts, or 0 if this page is the last.
 func fillResultPage[R proto.Message](
 	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
 ) (rows []R, next uint64, err error) {
@@ -108,8 +112,9 @@ func fillResultPage[R proto.Message](
 	return rows, 0, nil
 }
 
-// finish rechecks the caller's permissions, and returns the page's continuation MAC and any gap
-// caused by pruning. The request's Before field must already point to the next page.
+// finish completes a page of results. It rechecks the caller's permissions, and returns the
+// continuation token for the next page. It also returns a gap if pruning may have removed records
+// in the requested time range. The request's Before field must already point to the next page.
 func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
 	if _, err := q.recheck(); err != nil {
 		return nil, nil, err
@@ -126,7 +131,8 @@ func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err 
 	return continuation, gap, err
 }
 
-// prunedGap returns the oldest record that the nodes retain, or nil if none were pruned.
+// prunedGap returns the sequence number and time of the oldest audit record that has not been
+// pruned. It returns nil if no records were pruned.
 func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
 	first := q.Store.AuditFirst()
 	if first == 0 {
@@ -174,7 +180,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
 	out.Skipped = new(to - min(to, from+uint64(len(out.Records))))
 	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
-		if err == nil { // an error means that the record was pruned concurrently
+		if err == nil { // an error only means that the record has just been pruned
 			out.ReachedUnixMs = &rec.Time
 		}
 	}

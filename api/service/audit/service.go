@@ -1,6 +1,6 @@
-// Package audit implements AuditService, which searches, tails, exports and proves the audit log,
-// and reports who received a secret (who.go) and what a principal received (what.go). Every read of
-// the log is itself audited.
+// Package audit implements AuditService, which searches, tails and exports the audit log, and
+// returns inclusion proofs. It also reports who received a secret (who.go) and what a principal
+// received (what.go). Every read of the log is itself audited.
 package audit
 
 import (
@@ -62,7 +62,8 @@ const (
 	tailRecheckInterval = time.Second // interval of permission checks while there are no new records
 )
 
-// recordToProto converts an audit record, including its private part, for an authorized reader.
+// recordToProto converts an audit record for an authorized reader, and decrypts the record's
+// encrypted part.
 func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.AuditRecord {
 	leaf := audit.LeafHash(rec.LeafBytes())
 	out := &hizov1.AuditRecord{
@@ -72,9 +73,9 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 	}
 	part, err := res.ReadPrivate(rec)
 	if err != nil {
-		// The decryption key is missing, or the record was tampered with. `hizo audit verify`
-		// distinguishes the two.
-		s.log.Warn("the private part of an audit record can't be decrypted", "sequence", rec.Seq, "error", err)
+		// The decryption key is missing, or the record was tampered with. Run `hizo audit verify`
+		// to find out which.
+		s.log.Warn("the encrypted part of an audit record can't be decrypted", "sequence", rec.Seq, "error", err)
 		out.Claims = map[string]string{"sealed-part": "unreadable"}
 		return out
 	}
@@ -88,8 +89,8 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 	return out
 }
 
-// Tail streams existing records and, with follow, new ones. It rechecks the reader's permissions
-// for each batch, after reading it and before sending it.
+// Tail streams existing audit records. If the request's `follow` field is true, it then streams new
+// records as they are written. It rechecks the caller's permissions before it sends each batch.
 func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServer[hizov1.AuditRecord]) error {
 	if err := s.open.TryAcquire(); err != nil {
 		return err
@@ -184,8 +185,8 @@ func (s *Service) prove(
 	return out, nil
 }
 
-// proveInclusion returns a leaf and its inclusion proof. A pruned leaf comes from the archive,
-// which costs as much as an export.
+// proveInclusion returns an audit record's Merkle tree leaf and its inclusion proof. If the leaf
+// was pruned, it is read from the archive, which is as expensive as an export.
 func (s *Service) proveInclusion(
 	ctx context.Context, store *fsm.Store, seq, size uint64,
 ) (leaf []byte, path tlog.RecordProof, err error) {
@@ -215,7 +216,7 @@ func (s *Service) LatestCheckpoint(
 	}, func(res *gate.Result) (*hizov1.CheckpointResponse, error) {
 		newest, ok := res.Store.LatestCheckpoint()
 		if !ok {
-			return nil, apierror.NotFound("there is no signed checkpoint yet: try again in a few seconds")
+			return nil, apierror.NotFound("no checkpoint has been signed yet: try again in a few seconds")
 		}
 		note, err := cluster.NoteOf(res.Store, newest)
 		return &hizov1.CheckpointResponse{Checkpoint: note, Size: newest.Size, TimeUnixMs: newest.Time}, err

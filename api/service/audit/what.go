@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// longestLogin is the maximum time between a login and a request with its token.
+// longestLogin is the maximum time for which a token can be used after the login that issued it.
 const longestLogin = 24 * time.Hour
 
 // What lists the secret values that a principal received, each at most once per page.
@@ -31,10 +31,11 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/NAME")
 	}
 	action := policy.AuditReleases
-	if req.Claim != "" { // claims are in the encrypted part of the audit records
+	// filtering by claim reads the encrypted part of audit records, which needs this permission
+	if req.Claim != "" {
 		action = policy.AuditRead
 	}
-	detail := "what somebody got" // without a text that may be a pasted value
+	detail := "what a principal got" // omit the caller's input, which may be a secret pasted by mistake
 	if kind, _, _ := strings.Cut(req.Principal, "/"); kind == "user" || kind == "workload" || kind == "node" {
 		detail = fmt.Sprintf("what %+.100q got", req.Principal)
 	}
@@ -68,7 +69,9 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			return nil, nil
 		}
 		if tokens != nil {
-			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 { // if the record is unreadable, assume that the job received the value
+			// Skip the record if its token does not have the requested claim. Keep a record that
+			// cannot be decrypted, because its token is unknown.
+			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 {
 				return nil, nil
 			}
 		}
@@ -105,11 +108,12 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 // used, to avoid decrypting records outside that period.
 func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int64) {
 	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
-	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a clock correction, timestamps are not ordered
+	// cluster time was once set back, so record timestamps are not in order
+	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 {
 		return since, until
 	}
 	times := slices.Collect(maps.Values(tokens))
-	// the extra hour covers requests that outlive their token
+	// Add an hour for requests that were still running when their token expired.
 	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds()
 	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
 }
@@ -146,9 +150,9 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 	return tokens, nil
 }
 
-// markRetired re-evaluates the versions whose state is unknown, using the rotations since the start
-// of the query's time range. It runs one search for the whole page, because each search scans the
-// index for that whole period.
+// markRetired updates the values whose state is "unknown", by checking whether a rotation has
+// retired them since the query's start time. It searches the audit log once for all values, because
+// each search has to scan the index of that whole period.
 func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
 	for _, v := range values {
@@ -175,8 +179,8 @@ func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	return nil
 }
 
-// versionValidity infers from a version's history whether it is still valid. It never compares
-// values, because a caller could use that to confirm a guess.
+// versionValidity infers from a version's history whether the version is still valid. It never
+// compares secret values, because a caller could use the result to confirm a guessed value.
 func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
 	vault, path, _ := strings.Cut(r.Resource, "/")
 	head, _ := store.Secret(vault, path)
@@ -188,7 +192,7 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 	}
 	switch {
 	case head.Rotating && rotation.Attempt.Old == r.Version && !untouched:
-		return "valid", "wait", "a rotation is under way and has not ended this version yet"
+		return "valid", "wait", "a rotation is in progress and has not revoked this version yet"
 	case head.Current == r.Version:
 		return "valid", remedy, "the current version"
 	case untouched:
@@ -197,9 +201,9 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 		return "rotated", "", "fields that the rotation does not change are as before"
 	case slices.ContainsFunc(retired, func(v uint32) bool { return v > r.Version }):
 		return "unknown", "replace",
-			"replaced by hand, and rotated later: that has ended it only if the account stayed the same"
+			"replaced manually, and rotated later: that has revoked it only if the account stayed the same"
 	}
-	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
+	return "unknown", remedy, "replaced or deleted manually: its server or a newer version may still have the value"
 }
 
 // isLease reports whether r released a lease's credential, directly or through an upstream.
@@ -214,7 +218,7 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 	case err != nil:
 		return "unknown", "replace", "the record names no lease"
 	case !ok:
-		return "ended", "", "the lease is over"
+		return "expired", "", "the lease has expired or was revoked"
 	case l.State == fsm.LeaseIrrevocable:
 		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease failed list`"
 	case l.State == fsm.LeaseRevoking:
@@ -225,10 +229,10 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 }
 
 // idTokenValidity estimates whether a released ID token is still valid. It assumes the maximum
-// lifetime, because the audience's TTL may have changed since the token was issued.
+// lifetime, because the configured lifetime may have changed since the token was issued.
 func idTokenValidity(r *hizov1.Release, now int64) (state, remedy, why string) {
 	if now < r.GetTimeUnixMs()+grant.MaxIDTokenTTL*1000 {
 		return "unknown", "wait", "an ID token expires within an hour; sessions that it has opened end at its audience"
 	}
-	return "ended", "", "the ID token has expired; sessions that it has opened end at its audience"
+	return "expired", "", "the ID token has expired; sessions that it has opened end at its audience"
 }

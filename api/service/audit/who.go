@@ -17,8 +17,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Who lists the releases of a secret, of a lease role's credentials, or of a pipeline's sealed
-// values.
+// Who lists who received a secret, a lease role's credentials, or a pipeline's encrypted variables.
 func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.WhoResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -27,8 +26,8 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		return nil, err
 	}
 	detail := fmt.Sprint("who got ", of)
-	if req.Field != "" { // the response may contain field names
-		detail += ", one field" // not its name, which may be a pasted value
+	if req.Field != "" {
+		detail += ", one field" // omit the field name, which may be a secret pasted by mistake
 	}
 	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal,
 		strings.Join(req.How, ","))
@@ -39,7 +38,8 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		return nil, err
 	}
 	query := fsm.AuditQuery{
-		Resources:  []string{req.Resource, "cluster"}, // backups are recorded under "cluster"
+		// include backups, whose audit records have the resource "cluster"
+		Resources:  []string{req.Resource, "cluster"},
 		Principals: ifGiven(req.Principal), Actions: auditquery.ReleaseActions(req.How...),
 		Where: func(rec fsm.AuditRecord) bool {
 			if req.Version != 0 && rec.Version != 0 && rec.Version != req.Version {
@@ -85,13 +85,13 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
 	versions := store.Versions(of.Vault, of.Path)
 	if _, ok := store.Pipeline(of.Vault, of.Path); ok && version == 0 {
-		return 0 // a deleted pipeline may have had the same name
+		return 0 // an older, deleted pipeline may have had the same name
 	}
 	if _, ok := store.LeaseRole(of.Vault, of.Path); ok && len(versions) == 0 {
 		return math.MaxInt64
 	}
 	if store.Index(fsm.ObjClock) != 0 {
-		return 0 // after a clock correction, timestamps are not ordered
+		return 0 // cluster time was once set back, so record timestamps are not in order
 	}
 	for _, v := range versions {
 		if v.Number == max(version, 1) {

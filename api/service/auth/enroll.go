@@ -17,7 +17,9 @@ func (s *Service) Enroll(ctx context.Context, req *hizov1.EnrollRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
-	if _, err := clientKey(req.GetClientKey()); err != nil { // the client key is part of the request fingerprint
+	// The client key is only validated here. It takes effect as part of the request's fingerprint,
+	// by which retries are recognized.
+	if _, err := clientKey(req.GetClientKey()); err != nil {
 		return nil, err
 	}
 	code, err := auth.ParseToken(auth.EnrollmentCode, req.GetCode())

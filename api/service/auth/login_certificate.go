@@ -15,7 +15,7 @@ import (
 )
 
 // LoginCertificate authenticates the owner of the key in the connection's client certificate. The
-// owner and the expiry come from the state, not from the certificate.
+// owner and the expiry are read from the cluster's record of that key, not from the certificate.
 func (s *Service) LoginCertificate(
 	ctx context.Context, req *hizov1.LoginCertificateRequest,
 ) (*hizov1.LoginResponse, error) {
@@ -38,8 +38,8 @@ func (s *Service) LoginCertificate(
 		Account: name.Principal{Kind: name.KindUser}, Method: gate.MethodCertificate, TTL: ttl, Certificate: key[:],
 	}
 	l.Verify = func(_ context.Context, a *gate.Attempt) (bool, error) {
-		// Check the issuer, because the TLS handshake also accepts SVIDs from other CAs, for
-		// LoginSPIFFE.
+		// Check that the cluster's own CA issued the certificate. The TLS handshake is not enough,
+		// because it also accepts SVIDs from other CAs for LoginSPIFFE.
 		if account.VerifyClientCertificate(chain[0], a.Store, a.Now) != nil {
 			return false, errNone
 		}

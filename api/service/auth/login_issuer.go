@@ -19,9 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginToken authenticates a workload with a token from an identity provider. An issuer configured
-// with "once" accepts each token only once. Other tokens can be reused until they expire, which
-// Kubernetes projected tokens require.
+// LoginToken authenticates a workload with a token from an identity provider. If the issuer has the
+// "once" option, each token is accepted only once. Otherwise a token can be reused until it
+// expires, which is necessary for Kubernetes projected tokens.
 func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest) (*hizov1.LoginResponse, error) {
 	client, err := clientKey(req.GetClientKey())
 	if err != nil {
@@ -87,7 +87,8 @@ func (s *Service) federatedLogin(
 	}
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
 	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
-		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // clear the results of an earlier attempt
+		// the login may be retried, so clear the results of any earlier attempt
+		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
@@ -134,8 +135,8 @@ func unverifiedText(text string) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(text)))
 }
 
-// auditClaims returns the claims for the private part of a login record: the claims that matched
-// or, after a failure, the identity that the client claimed.
+// auditClaims returns the claims for the encrypted part of a login's audit record. These are the
+// claims that matched the binding or, if the login failed, the identity that the client claimed.
 func auditClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
 	out := make(map[string]string)
 	switch {

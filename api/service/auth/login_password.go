@@ -42,7 +42,7 @@ func (s *Service) Login(ctx context.Context, req *hizov1.LoginRequest) (*hizov1.
 }
 
 // verifyThrottled checks a password if the client's network has CPU budget left. Only wrong
-// passwords are charged.
+// passwords count against that budget.
 func (s *Service) verifyThrottled(ctx context.Context, from netip.Addr, hash string, password []byte) (bool, error) {
 	if !s.passwordBudget.Allows(from) {
 		return false, apierror.RateLimited(20 * time.Second)

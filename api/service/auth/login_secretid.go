@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload authenticates a workload with a secret id. After a single-use id is consumed, only
-// the same client can log in again, which replaces its token.
+// LoginWorkload authenticates a workload with a secret ID. After a single-use ID has been used,
+// only the same client can log in with it again. Such a repeated login replaces the client's
+// earlier token.
 func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
 	account, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {
@@ -73,7 +74,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 		},
 	}
 	if req.GetReplaceToken() {
-		l.Mutation = nil // a retry simply replaces the token again
+		l.Mutation = nil // do not deduplicate retries: a retry just replaces the token again
 	}
 	return s.gate.Login(ctx, l)
 }

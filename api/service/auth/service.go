@@ -44,7 +44,8 @@ func New(c Config) *Service {
 	}
 }
 
-// clientKeySize is the length of the random key that identifies the retries of a one-time login.
+// clientKeySize is the length in bytes of a client key. A client sends the same random key with
+// every retry of a login, so that it can retry with a single-use credential.
 const clientKeySize = 32
 
 // clientKey returns the hash of a client key.

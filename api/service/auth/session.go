@@ -46,7 +46,9 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok { // report the stored expiry, which on a retry is earlier than the computed one
+	// Report the stored expiry. If this call is a retry, that is the expiry that the original
+	// request set.
+	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok {
 		expires = token.Expires
 	}
 	return &hizov1.LoginResponse{Principal: res.Caller.Name, ExpiresUnix: expires / 1000, Roles: res.Caller.Roles}, nil
@@ -56,9 +58,9 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 func (s *Service) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
 	res, err := s.gate.Do(ctx, &gate.Call{Prepare: func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
-		// Exempt SecurityEngineers from the self-service rate limit. Vault clients call WhoAmI
-		// before each read, and a SecurityEngineer's reads produce audit records at the same rate
-		// anyway.
+		// Exempt SecurityEngineers from the stricter rate limit for calls that need no permission,
+		// because Vault clients call WhoAmI before each read. The exemption adds little risk: a
+		// SecurityEngineer can already create audit records at the same rate by reading secrets.
 		a.Entitled = slices.Contains(a.Caller.Roles, policy.SecurityEngineer)
 		return nil
 	}})

@@ -28,7 +28,7 @@ type Scheduler interface {
 type Config struct {
 	Gate      *gate.Gate
 	Limits    *request.Limits
-	Scheduler Scheduler // backup scheduler; nil if no destination is configured
+	Scheduler Scheduler // nil if no backup destination is configured
 }
 
 // Service implements hizov1.BackupServiceServer.
@@ -36,7 +36,7 @@ type Service struct {
 	hizov1.UnimplementedBackupServiceServer
 	gate    *gate.Gate
 	limits  *request.Limits
-	backups Scheduler // backup scheduler; nil if no destination is configured
+	backups Scheduler // nil if no backup destination is configured
 }
 
 // New returns the service.
@@ -82,8 +82,8 @@ func (s *Service) ListBackups(
 			b := &hizov1.Backup{
 				Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records,
 				Index:   k.Header.Index,
-				Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold),
-				Operators: uint32(k.Header.Operators),
+				Cluster: k.Header.Cluster, KeyHoldersNeeded: uint32(k.Header.Threshold),
+				KeyHolders: uint32(k.Header.KeyHolders),
 			}
 			if k.Err != nil {
 				b.Problem = k.Err.Error()

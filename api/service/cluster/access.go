@@ -27,12 +27,12 @@ const (
 )
 
 // ApproveAccess records a key holder's approval of an enrollment code. The key holder authenticates
-// with a share, as for Unseal. Once a threshold of key holders has approved the same code, a new
-// SecurityEngineer can enroll with it. The cluster receives only the hash of the code, so an
-// observer of the ceremony cannot use it.
+// with a Shamir share, as for Unseal. Once a threshold of key holders has approved the same code, a
+// new SecurityEngineer can enroll with it. The cluster receives only the hash of the code, so
+// someone who observes the approvals cannot enroll.
 //
-// An approval replaces only the same key holder's earlier one, so nobody can cancel the approvals
-// of others.
+// A new approval replaces only the same key holder's previous approval, so key holders cannot
+// cancel each other's approvals.
 func (s *Service) ApproveAccess(
 	ctx context.Context, req *hizov1.ApproveAccessRequest,
 ) (*hizov1.ApproveAccessResponse, error) {
@@ -45,7 +45,8 @@ func (s *Service) ApproveAccess(
 	}
 	var out *hizov1.ApproveAccessResponse
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		a.DependOn(fsm.ObjCluster) // the cluster object determines which shares are valid
+		// retry if the cluster object changes, because it determines which Shamir shares are valid
+		a.DependOn(fsm.ObjCluster)
 		a.DependOn(fsm.ObjAccess)
 		who, err := s.verifyShare(ctx, req.GetShare())
 		if err != nil {
@@ -55,7 +56,9 @@ func (s *Service) ApproveAccess(
 		if req.GetLinkFor() != "" {
 			return approveLink(a, who, req, out)
 		}
-		if e, ok := a.Store.Enrollment(code); ok { // a retry, or more approvals than required
+		// The code is already fully approved. This call is a retry, or an approval beyond the
+		// threshold.
+		if e, ok := a.Store.Enrollment(code); ok {
 			out.Have, out.ExpiresUnix = out.Need, e.Expires/1000
 			return nil, nil, nil
 		}
@@ -63,7 +66,7 @@ func (s *Service) ApproveAccess(
 		if err != nil {
 			return nil, nil, err
 		}
-		if len(body.Operators) > 0 {
+		if len(body.KeyHolders) > 0 {
 			e := fsm.Enrollment{
 				Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: a.Now + enrollmentTTL.Milliseconds(),
 			}
@@ -74,13 +77,13 @@ func (s *Service) ApproveAccess(
 		}
 		audits := []fsm.Audit{{
 			Action: actionApproveAccess, Resource: "cluster",
-			Detail: fmt.Sprintf("operator=%d code=%s approvals=%d needed=%d", who.Operator,
+			Detail: fmt.Sprintf("key-holder=%d code=%s approvals=%d needed=%d", who.KeyHolder,
 				hex.EncodeToString(code[:8]), out.GetHave(), out.GetNeed()),
 		}}
 		if out.GetExpiresUnix() > 0 {
 			audits = append(audits, fsm.Audit{
 				Action: actionEnrollAccess, Resource: "cluster",
-				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.FormatOperators(body.Operators),
+				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.FormatKeyHolders(body.KeyHolders),
 					policy.SecurityEngineer, hex.EncodeToString(code[:8])),
 			})
 		}
@@ -90,12 +93,13 @@ func (s *Service) ApproveAccess(
 		return nil, err
 	}
 	if out.GetExpiresUnix() > 0 && req.GetLinkFor() == "" {
-		s.log.Warn("operators let a new SecurityEngineer in", "needed", out.GetNeed())
+		s.log.Warn("key holders let a new SecurityEngineer in", "needed", out.GetNeed())
 	}
 	return out, nil
 }
 
-// verifyShare checks a share. Invalid shares are counted in the audit log, as for Unseal.
+// verifyShare checks a key holder's Shamir share. Invalid shares are counted in the audit log, as
+// for Unseal.
 func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHolder, error) {
 	who, err := cluster.ShareHolder{}, error(shares.ErrText)
 	if len(text) <= maxShareText {
@@ -107,8 +111,9 @@ func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHo
 	return who, err
 }
 
-// addApproval adds an approval to the unexpired ones. If that reaches the threshold, the command
-// lists the approving key holders.
+// addApproval returns the command that stores a new approval along with the earlier approvals that
+// have not expired. If the approvals then reach the threshold, the command also lists the key
+// holders who approved.
 func addApproval(
 	attempt *gate.Attempt, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse,
 ) (*fsm.AccessApprove, error) {
@@ -120,26 +125,26 @@ func addApproval(
 	}
 	body := &fsm.AccessApprove{}
 	for _, a := range old.Approvals {
-		if a.Operator != who.Operator && string(a.Deal) == string(who.Deal) &&
+		if a.KeyHolder != who.KeyHolder && string(a.Deal) == string(who.Deal) &&
 			a.At > attempt.Now-approvalTTL.Milliseconds() {
 			body.Approvals = append(body.Approvals, a)
 		}
 	}
 	body.Approvals = append(body.Approvals, fsm.AccessApproval{
-		Operator: who.Operator, Deal: who.Deal, Code: code, At: attempt.Now,
+		KeyHolder: who.KeyHolder, Deal: who.Deal, Code: code, At: attempt.Now,
 	})
 	same := func(a fsm.AccessApproval) bool { return string(a.Code) == string(code) }
 	for _, a := range body.Approvals {
 		if same(a) {
-			body.Operators = append(body.Operators, a.Operator)
+			body.KeyHolders = append(body.KeyHolders, a.KeyHolder)
 		}
 	}
-	out.Have, out.Others = uint32(len(body.Operators)), uint32(len(body.Approvals)-len(body.Operators))
+	out.Have, out.Others = uint32(len(body.KeyHolders)), uint32(len(body.Approvals)-len(body.KeyHolders))
 	var err error
-	if len(body.Operators) < who.Threshold {
-		body.Operators = nil
+	if len(body.KeyHolders) < who.Threshold {
+		body.KeyHolders = nil
 	} else {
-		slices.Sort(body.Operators)
+		slices.Sort(body.KeyHolders)
 		body.Approvals = slices.DeleteFunc(body.Approvals, same)
 	}
 	body.MAC, err = attempt.MAC(fsm.Access{Approvals: body.Approvals})

@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Attest asks a member to prove that its keys are held in a TPM. The caller chooses the trusted
-// vendors, so the audit record includes the vendor certificate as well as the key and the TPM.
+// Attest asks a member to prove that its keys are held in a TPM. The audit record identifies the
+// key, the TPM and the TPM vendor's certificate. The vendor is recorded because the caller, not the
+// cluster, chooses which vendors to trust.
 func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov1.AttestResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -24,7 +25,7 @@ func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov
 	var out *hizov1.AttestResponse
 	call := &gate.Call{Subjects: []gate.Subject{onNode(policy.ClusterAttest, req.GetNode())}}
 	call.Prepare = func(*gate.Attempt) error {
-		call.Detail = "" // of an earlier attempt
+		call.Detail = "" // the call may be retried, so clear the audit detail of any earlier attempt
 		return nil
 	}
 	call.Body = func(a *gate.Attempt) (_ fsm.Body, err error) {
@@ -46,11 +47,11 @@ func (s *Service) verifyAttestation(
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(req.GetRootsPem()) {
 		return nil, apierror.Invalid("roots_pem",
-			"send the certificates of the TPM makers that you trust, in PEM: `openssl x509 -inform der -in FILE` converts one")
+			"send the certificates of the TPM vendors that you trust, in PEM: `openssl x509 -inform der -in FILE` converts one")
 	}
 	m, ok := a.Store.Member(req.GetNode())
 	if !ok {
-		return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first",
+		return nil, apierror.NotFound("node %s not found: start it with its join token first",
 			req.GetNode())
 	}
 	result, err := s.node.Membership().Attest(ctx, m, roots)

@@ -18,7 +18,8 @@ import (
 )
 
 // createFirstLink stores a one-time link for the first SecurityEngineer, and returns its code. On
-// failure it returns "", because Init must return the shares regardless.
+// failure it returns "" instead of an error, because Init must still return the key holders'
+// shares.
 func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
@@ -40,8 +41,9 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 	return code.Reveal()
 }
 
-// approveLink records a key holder's approval of a link for the only SecurityEngineer. The approval
-// is bound to the user's name.
+// approveLink records a key holder's approval of a one-time link for a user. The approval is valid
+// only for that user. It fails if another enabled SecurityEngineer exists, because that
+// SecurityEngineer could create the link without key holders.
 func approveLink(
 	a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse,
 ) (fsm.Body, []fsm.Audit, error) {
@@ -50,7 +52,8 @@ func approveLink(
 		return nil, nil, err
 	}
 	hash := req.GetCodeHash()
-	if l, ok := a.Store.Link(hash); ok && l.User == p.Name { // a retry, or more approvals than required
+	// the link exists, so this call is a retry or an approval beyond the threshold
+	if l, ok := a.Store.Link(hash); ok && l.User == p.Name {
 		out.Have, out.ExpiresUnix = out.GetNeed(), l.Expires/1000
 		return nil, nil, nil
 	}
@@ -60,7 +63,7 @@ func approveLink(
 		})
 		if engineer && !u.Disabled && u.Name != p.Name {
 			return nil, nil,
-				apierror.Conflict("the SecurityEngineer %s can make this link: `hizo user link %s`. If nobody can log in, see `hizo cluster recover-access`", u.Name, p.Name)
+				apierror.Conflict("the SecurityEngineer %s can create this link: `hizo user link %s`. If nobody can log in, see `hizo cluster recover-access`", u.Name, p.Name)
 		}
 	}
 	approved := sha256.Sum256(slices.Concat([]byte("hizo/link-approval/v1"), hash, []byte(p.Name)))
@@ -70,14 +73,14 @@ func approveLink(
 	}
 	audits := []fsm.Audit{{
 		Action: actionApproveAccess, Resource: p.String(),
-		Detail: fmt.Sprintf("operator=%d link=%x approvals=%d needed=%d", who.Operator, hash[:8], out.GetHave(),
+		Detail: fmt.Sprintf("key-holder=%d link=%x approvals=%d needed=%d", who.KeyHolder, hash[:8], out.GetHave(),
 			out.GetNeed()),
 	}}
-	if len(body.Operators) == 0 {
+	if len(body.KeyHolders) == 0 {
 		return body, audits, nil
 	}
 	link, err := account.SignLink(a, fsm.Link{
-		Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators),
+		Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatKeyHolders(body.KeyHolders),
 	})
 	out.ExpiresUnix = link.Expires / 1000
 	audits = append(audits, fsm.Audit{

@@ -21,8 +21,10 @@ import (
 // Limits for membership changes.
 const (
 	maxStabilize = time.Hour
-	minCleanUp   = 30 * time.Second // longer than a restart, but maybe not an upgrade; see docs/membership.md
-	maxCleanUp   = 366 * 24 * time.Hour
+	// minCleanUp is the shortest delay that can be set for removing unreachable members. It is long
+	// enough for a node restart, but maybe not for an upgrade. See docs/membership.md.
+	minCleanUp = 30 * time.Second
+	maxCleanUp = 366 * 24 * time.Hour
 
 	voteWait = 5 * time.Second // how long Promote and Demote wait for Raft's configuration to change
 )
@@ -73,7 +75,8 @@ func onNode(action policy.Action, id string) gate.Subject {
 	return gate.OnIdentity(action, name.Principal{Kind: name.KindNode, Name: id})
 }
 
-// CreateJoinToken creates a token with which the node that has the given key can request to join.
+// CreateJoinToken creates a token with which a node can ask to join the cluster. Only the node that
+// holds the key named in the request can use the token.
 func (s *Service) CreateJoinToken(
 	ctx context.Context, req *hizov1.JoinTokenRequest,
 ) (*hizov1.JoinTokenResponse, error) {
@@ -118,8 +121,9 @@ func (s *Service) CreateJoinToken(
 	return &hizov1.JoinTokenResponse{Token: text, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
 }
 
-// Approve allows a member to hold a key share. The request includes the member's key fingerprint;
-// otherwise it could approve a different node that has since joined under the same name.
+// Approve allows a member to hold a share of the root key. The request must include the member's
+// key fingerprint, so that it cannot approve a different node that has since joined under the same
+// name.
 func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -136,7 +140,7 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 			a.DependOn(fsm.ObjMember(req.GetNode()))
 			m, ok := a.Store.Member(req.GetNode())
 			if !ok {
-				return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first",
+				return nil, apierror.NotFound("node %s not found: start it with its join token first",
 					req.GetNode())
 			}
 			if want != keyFingerprint(m.Key) {
@@ -154,14 +158,14 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 	return s.findMember(req.GetNode())
 }
 
-// Quarantine revokes or restores a member's access to the cluster's keys. It refuses to quarantine
-// the last member that can serve clients, because no node could then lift the quarantine.
+// Quarantine revokes or restores a member's access to the cluster's keys. The last member that can
+// serve clients cannot be quarantined, because no node could then lift the quarantine.
 func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
 	}
 	t := onNode(policy.ClusterQuarantine, req.GetNode())
-	if req.GetLift() { // lifting a quarantine grants key access, like Approve
+	if req.GetLift() { // lifting a quarantine restores access to the keys, so it needs its own permission
 		t = onNode(policy.ClusterLift, req.GetNode())
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
@@ -174,7 +178,7 @@ func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest)
 			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() &&
 				s.node.Membership().IsLastTrustedVoter(req.GetNode()) {
 				return nil, apierror.Conflict("%s is the only voter that is not quarantined: without it, no client could be served, and nobody could lift the quarantine. "+
-					"`hizo cluster seal` closes the whole cluster at once, until operators unseal it", req.GetNode())
+					"`hizo cluster seal` closes the whole cluster at once, until key holders unseal it", req.GetNode())
 			}
 			body, err := s.node.Membership().QuarantineBody(req.GetNode(), !req.GetLift())
 			return &body, err
@@ -250,8 +254,9 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 	return s.findMember(id)
 }
 
-// checkQuorumWithout rejects a change that would lose the quorum. It adds all voters to the read
-// set, because another voter may be removed concurrently.
+// checkQuorumWithout returns an error if the cluster would lose quorum without the given member's
+// vote. It makes the call depend on all voters, so that the check is repeated if another voter is
+// removed concurrently.
 func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
 	for _, voter := range s.node.Membership().VoterReadSet() {
 		a.DependOn(voter)
@@ -271,7 +276,7 @@ func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id st
 func (s *Service) awaitVote(ctx context.Context, id string, voter bool) {
 	ctx, cancel := context.WithTimeout(ctx, voteWait)
 	defer cancel()
-	tick := time.NewTicker(20 * time.Millisecond) // Raft does not announce changes of its configuration
+	tick := time.NewTicker(20 * time.Millisecond) // poll, because Raft does not signal configuration changes
 	defer tick.Stop()
 	for {
 		m, err := s.findMember(id)

@@ -46,9 +46,9 @@ type Service struct {
 	node       Node
 	limits     *request.Limits
 	log        *slog.Logger
-	logLimiter *rate.Limiter // rate-limits log lines about rejected shares
+	logLimiter *rate.Limiter // rate-limits log lines about rejected Shamir shares
 
-	bootstrapToken string // see Config
+	bootstrapToken string
 	development    bool
 	version        string
 }
@@ -87,8 +87,8 @@ const (
 	maxShareText  = 4 << 10
 )
 
-// Init creates a cluster on this node. It requires the token from the node's bootstrap file. Each
-// share is returned encrypted to its key holder.
+// Init creates a cluster on this node. It requires the token from the node's bootstrap file. It
+// returns the Shamir shares of the root key, each encrypted to its key holder.
 func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.InitResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
@@ -101,19 +101,20 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 		return nil, apierror.Newf(hizov1.ReasonUnauthenticated,
 			"this is not the token of the node's bootstrap file: read the file on the node that is to be initialized")
 	}
-	recipients, err := request.ParseOperators(req.GetOperators())
+	recipients, err := request.ParseKeyHolders(req.GetKeyHolders())
 	if err != nil {
 		return nil, err
 	}
 	if t := req.GetThreshold(); t == 0 || int(t) > len(recipients) {
-		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d",
+		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of key holders, %d",
 			len(recipients))
 	}
 	if err := s.limits.CheckText("name", req.GetName()); err != nil {
 		return nil, err
 	}
 	if req.GetName() != "" {
-		if _, err := name.Vault(req.GetName()); err != nil { // cluster names follow the rule for vault names
+		// cluster names have the same syntax as vault names
+		if _, err := name.Vault(req.GetName()); err != nil {
 			return nil, apierror.Invalid("name", "%s", strings.Replace(err.Error(), "vault name", "cluster name", 1))
 		}
 	}
@@ -125,12 +126,14 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 			"this node's keys are in a file: configure its TPM or PKCS#11 token, or initialize without demanding hardware")
 	}
 	result, err := s.node.Init(ctx, cluster.InitRequest{
-		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()),
-		Recipients:     req.GetOperators(),
+		Name: req.GetName(), KeyHolders: len(recipients), Threshold: int(req.GetThreshold()),
+		Recipients:     req.GetKeyHolders(),
 		EnrollmentHash: hash[:], EnrollmentRoles: []string{policy.SecurityEngineer}, EnrollmentTTL: enrollmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
-	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so it may see the HSM's error
+	// It is safe to return the HSM's error, because the bootstrap token proves that the caller can
+	// read files on this node.
+	if errors.Is(err, cluster.ErrInitSeal) {
 		return nil, apierror.Newf(hizov1.ReasonTarget, "%v", err)
 	}
 	if err != nil {
@@ -150,9 +153,9 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	for i, share := range result.Shares {
 		file, err := share.Encrypt(recipients[i])
 		if err != nil {
-			return nil, fmt.Errorf("encrypt the share of operator %d: %w", i+1, err)
+			return nil, fmt.Errorf("encrypt the share of key holder %d: %w", i+1, err)
 		}
-		out.OperatorShares = append(out.OperatorShares, file)
+		out.KeyHolderShares = append(out.KeyHolderShares, file)
 	}
 	trust, err := cluster.TrustOf(s.node.Store())
 	if err != nil {
@@ -162,7 +165,8 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	if req.GetLink() {
 		out.LinkCode = s.createFirstLink(ctx)
 	}
-	s.log.Info("the cluster was initialized", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients),
+	s.log.Info("the cluster was initialized", "cluster", out.ClusterId, "node", status.ID,
+		"key_holders", len(recipients),
 		"threshold", req.GetThreshold())
 	return out, nil
 }
@@ -195,8 +199,8 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	if !gate.HasToken(ctx) {
 		return out, nil
 	}
-	// The leader authorizes and audits the call. A follower describes only itself, so it may check
-	// the token against its local state.
+	// The leader authorizes and audits the call. A follower only checks the token against its local
+	// state, which is enough because the response describes only that follower.
 	if st.IsLeader && !st.Sealed {
 		if _, err := s.gate.Do(ctx, &gate.Call{
 			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
@@ -211,11 +215,11 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	out.Warnings = warnings(st)
 	if len(s.node.Store().SinkChanges()) > 0 {
 		out.Warnings = append(out.Warnings,
-			"somebody has proposed to change an audit sink or the retention: see `hizo audit sink list`")
+			"a change to an audit sink or the retention is pending: see `hizo audit sink list`")
 	}
 	if !st.Development && s.node.Store().SecurityEngineers() == 1 {
 		out.Warnings = append(out.Warnings,
-			"only one SecurityEngineer is enabled: if that person leaves or forgets the password, operators have to let another one in; give somebody else that role too")
+			"only one SecurityEngineer is enabled: if that user leaves or forgets the password, key holders have to let another one in; grant the role to a second user")
 	}
 	return out, nil
 }
@@ -223,7 +227,7 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 func warnings(st cluster.Status) []string {
 	var out []string
 	if st.Development {
-		out = append(out, "development cluster: the operators' shares are on this machine")
+		out = append(out, "development cluster: the key holders' shares are on this machine")
 	}
 	voters, software, waiting := 0, 0, 0
 	for _, m := range st.Members {
@@ -237,7 +241,7 @@ func warnings(st cluster.Status) []string {
 			waiting++
 		}
 		if st.Leader.ID == "" && m.Voter && m.MissingFromGossip {
-			out = append(out, fmt.Sprintf("there is no leader, and the voter %s is missing", m.ID))
+			out = append(out, fmt.Sprintf("the cluster has no leader, and the voter %s is missing", m.ID))
 		}
 	}
 	if software > 0 {
@@ -249,7 +253,7 @@ func warnings(st cluster.Status) []string {
 	}
 	if st.Initialized && st.Deal == 0 {
 		out = append(out,
-			"the nodes hold no shares yet: after a restart, operators have to unseal; shares are dealt once there are three voters")
+			"the nodes hold no shares yet: after a restart, key holders have to unseal; shares are dealt once there are three voters")
 	}
 	if voters == 2 {
 		out = append(out, "two voters: if one is lost, so is the quorum; add a third")
@@ -257,8 +261,8 @@ func warnings(st cluster.Status) []string {
 	return out
 }
 
-// Unseal submits one key holder's share. It requires no token, because the share is the credential.
-// Rejected shares and the unsealing are audited.
+// Unseal submits one key holder's Shamir share. It requires no token, because the share is the
+// credential. Rejected shares and the unsealing are audited.
 func (s *Service) Unseal(ctx context.Context, req *hizov1.UnsealRequest) (*hizov1.UnsealResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
@@ -266,7 +270,7 @@ func (s *Service) Unseal(ctx context.Context, req *hizov1.UnsealRequest) (*hizov
 	p, err := s.submitShare(ctx, req.GetShare())
 	if err != nil {
 		if s.logLimiter.Allow() {
-			s.log.Warn("a share was refused", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
+			s.log.Warn("a share was rejected", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
 		}
 		s.gate.CountRejectedShare(ctx)
 		return nil, err
@@ -281,8 +285,8 @@ func (s *Service) submitShare(ctx context.Context, text string) (cluster.UnsealP
 	return s.node.Keys().SubmitShare(ctx, text)
 }
 
-// Seal seals the cluster. All nodes drop their keys, and release no shares to each other until
-// operators unseal.
+// Seal seals the cluster. All nodes drop their keys. They do not send each other key shares until
+// the key holders unseal the cluster.
 func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.SealResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{gate.OnSystem(policy.ClusterSeal)},
@@ -295,8 +299,8 @@ func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.Se
 }
 
 // TransferLeader transfers leadership to another voter. The audit record shows the request, not its
-// outcome. A request is valid only in the term in which it first arrived, so retries take effect
-// once.
+// outcome. A request is valid only in the Raft term in which it first arrived, so a retry cannot
+// cause a second transfer.
 func (s *Service) TransferLeader(
 	ctx context.Context, req *hizov1.TransferLeaderRequest,
 ) (*hizov1.TransferLeaderResponse, error) {
@@ -315,7 +319,7 @@ func (s *Service) TransferLeader(
 	self := s.node.ID() + " in term "
 	now := fmt.Sprint(self, s.node.Status().Term)
 	first := res.FirstAttempt(ctx, now)
-	if to == s.node.ID() { // already the leader; also covers a retry after a lost response
+	if to == s.node.ID() { // the target already is the leader, for example because this call is a retry
 		s.node.KeepLeadership()
 		return s.currentLeader(), nil
 	}
@@ -332,8 +336,8 @@ func (s *Service) TransferLeader(
 	return s.currentLeader(), nil
 }
 
-// CorrectTime resets cluster time to the voters' clocks. Tokens that have expired in the meantime
-// stay expired.
+// CorrectTime sets cluster time back to the voters' clocks after it has run ahead of them. Tokens
+// that have already expired stay expired.
 func (s *Service) CorrectTime(
 	ctx context.Context, req *hizov1.CorrectTimeRequest,
 ) (*hizov1.CorrectTimeResponse, error) {
@@ -343,7 +347,7 @@ func (s *Service) CorrectTime(
 	before := s.node.Store().Time()
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.ClusterTime)}, Mutation: req, Reason: req.GetReason(),
-		// the node fills in the voters' clock readings
+		// The command is empty here. The node adds the voters' clock readings to it.
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ClockCorrect{}, nil },
 	})
 	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {

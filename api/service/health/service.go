@@ -1,6 +1,7 @@
 // Package health implements the gRPC health protocol for load balancers and probes. Its calls need
-// no token and are not audited. The server as a whole ("") and each service are serving when the
-// node is initialized, unsealed and knows a leader.
+// no token and are not audited. The status is SERVING if the node is initialized, is unsealed and
+// knows a leader. That applies to each service, and to the server as a whole (the empty service
+// name).
 package health
 
 import (

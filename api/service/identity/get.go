@@ -30,7 +30,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 	call := &gate.Call{Subjects: []gate.Subject{t}, Detail: "what " + p.String() + " holds"}
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.GetIdentityResponse, error) {
 		if res.Store.Index(gate.ObjPrincipal(p)) == 0 {
-			return nil, apierror.NotFound("there is no %s: `hizo user list` and `hizo workload list` show the names", p)
+			return nil, apierror.NotFound("%s not found: `hizo user list` and `hizo workload list` show the names", p)
 		}
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
@@ -96,7 +96,9 @@ func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentit
 	}
 	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxListItems+1) {
 		detail := []string{"by " + t.Method}
-		if t.Issuer != "" { // without an issuer, the claims are only credential hashes
+		// show claims only for tokens from an identity provider; in other tokens they are
+		// credential hashes
+		if t.Issuer != "" {
 			detail = append(detail, "issuer "+t.Issuer)
 			for _, c := range t.Claims {
 				detail = append(detail, c.Name+"="+c.Value)

@@ -20,7 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Kinds of grants. A grant's name starts with its kind.
+// Kinds of grants. A grant is a credential or a permission that a user created. Its name starts
+// with its kind.
 const (
 	grantSecretID    = "secret-id"
 	grantCertificate = "certificate"
@@ -33,9 +34,10 @@ const (
 	grantPolicy      = "policy"
 )
 
-// ListGrants lists the credentials and permissions that a user created and that are still valid. A
-// departing user may have kept copies of those credentials, or left a backdoor in a rule. One-time
-// links are not listed, because disabling their creator invalidates them.
+// ListGrants lists the credentials and permissions that a user created and that are still valid. It
+// is meant for offboarding: the user may have kept copies of those credentials, or left a backdoor
+// in a binding, issuer or policy. One-time links are not listed, because they become invalid when
+// their creator is disabled.
 func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {
@@ -60,7 +62,7 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 	})
 }
 
-// grants collects the grants that one user created.
+// grants collects the credentials and permissions that one user created.
 type grants struct {
 	store  *fsm.Store
 	now    int64
@@ -68,7 +70,8 @@ type grants struct {
 	found  []*hizov1.Grant
 }
 
-// add collects g if its creator, by, is the user whose grants are being listed.
+// add collects g if its creator, given by the `by` argument, is the user whose grants are being
+// listed.
 func (l *grants) add(by string, g *hizov1.Grant) {
 	if by == l.person {
 		l.found = append(l.found, g)
@@ -97,7 +100,9 @@ func (l *grants) addCredentials() {
 		}
 	}
 	for _, c := range l.store.Certificates() {
-		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person { // the user's own certificates are revoked with the user
+		// Skip the certificates with which this user logs in, because disabling the user revokes
+		// them.
+		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person {
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
 				Name: grantName(grantCertificate, c.Key), Allows: c.Principal + " logs in",
 				ExpiresUnix: c.Expires / 1000, UsedUnix: l.lastUsed(object),
@@ -121,15 +126,15 @@ func (l *grants) addPasswords() {
 		object := fsm.ObjUser(u.Name)
 		if object != l.person && len(u.Password) > 0 {
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
-				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set",
+				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that another user set",
 				UsedUnix: l.lastUsed(object),
 			})
 		}
 	}
 }
 
-// addAccounts adds the single sign-on accounts that were bound through a one-time link that the
-// user created. The user knew the link, and could have redeemed it.
+// addAccounts adds the single sign-on accounts that were bound through one of the user's one-time
+// links. The user knew the link, and so could have bound an account that they control.
 func (l *grants) addAccounts() {
 	for user, a := range l.store.SSOAccountsAfter("") {
 		if object := fsm.ObjUser(user); object != l.person {
@@ -141,8 +146,8 @@ func (l *grants) addAccounts() {
 	}
 }
 
-// addPasskeys adds the passkeys that were enrolled through a one-time link that the user created.
-// The user could have logged in as the passkey's owner and redeemed the link.
+// addPasskeys adds the passkeys that were enrolled through one of the user's one-time links. The
+// user could have logged in as the link's recipient and enrolled a passkey that they control.
 func (l *grants) addPasskeys() {
 	for _, u := range l.store.Users() {
 		have, _ := l.store.Passkeys(u.Name)
@@ -159,7 +164,7 @@ func (l *grants) addPasskeys() {
 
 // addRules adds the bindings, issuers and permit policies that the user created.
 func (l *grants) addRules() error {
-	used := make(map[string]int64) // time of last use, by issuer
+	used := make(map[string]int64) // time of last use, keyed by issuer name
 	for _, b := range l.store.ClaimBindings() {
 		at := l.lastUsed(fsm.ObjClaimBinding(b.Name))
 		used[b.Issuer] = max(used[b.Issuer], at)
@@ -184,7 +189,8 @@ func (l *grants) addRules() error {
 			l.add(p.By, wanted[p.Name])
 		}
 	}
-	// A policy's last use comes from the audit log, whose records name the deciding policies.
+	// Find each policy's last use in the audit log. Every record names the policies that allowed or
+	// denied its request.
 	size := l.store.AuditSize()
 	for rec, err := range l.store.AuditRecordsBackward(size-min(size, auditquery.SearchBudget), size) {
 		if err != nil || len(wanted) == 0 {
@@ -225,8 +231,8 @@ func (s *Service) RevokeGrant(
 		return nil, err
 	}
 	none := apierror.NotFound("user/%s has made no %q that is still in force", maker.Name, req.GetGrant())
-	// rule deletes a binding, issuer or policy, unless another user has replaced it in the
-	// meantime.
+	// The rule function returns the given command, which deletes a binding, issuer or policy. It
+	// fails if another user has since replaced that object.
 	rule := func(attempt *gate.Attempt, object string, by func() string, body fsm.Body) (fsm.Body, error) {
 		attempt.DependOn(object)
 		if by() != maker.String() {
@@ -246,10 +252,10 @@ func (s *Service) RevokeGrant(
 		subject.Detail = kind + "/" + hex.EncodeToString(hash)
 		call.Subjects = []gate.Subject{subject}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
-			// The policies allow everyone to revoke their own tokens, but these credentials belong
-			// to others.
+			// Require the role explicitly. The policies let everyone revoke their own tokens, but
+			// this call revokes the credentials of other principals.
 			if !slices.Contains(attempt.Caller.Roles, policy.SecurityEngineer) {
-				return nil, gate.Deny("only the role %s ends what a person made", policy.SecurityEngineer)
+				return nil, gate.Deny("only the role %s can revoke what a user created", policy.SecurityEngineer)
 			}
 			object, body := credentialRevocation(kind, hash)
 			attempt.DependOn(object)
@@ -271,7 +277,7 @@ func (s *Service) RevokeGrant(
 			}
 			body, err := s.passwordBody(ctx, attempt, p, s.passwords.Prepare(ctx, nil), nil)
 			if by := attempt.Store.Origin(p.String()).By; by != "" && by != maker.String() {
-				return nil, none // the password was changed since the grant
+				return nil, none // another user has set the password since then
 			}
 			return body, err
 		}
@@ -344,7 +350,8 @@ func (s *Service) RevokeGrant(
 			if err != nil {
 				return nil, err
 			}
-			// Keep the policy's forbid statements.
+			// Remove only the policy's permit statements. Removing its forbid statements would
+			// widen access.
 			_, forbids, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text})
 			if err != nil || forbids == "" {
 				return body, nil

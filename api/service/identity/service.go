@@ -129,8 +129,8 @@ func (s *Service) ListWorkloads(
 	})
 }
 
-// DisableUser disables or enables a user. Disabling revokes all its tokens, certificates and secret
-// ids.
+// DisableUser disables or enables a user. Disabling revokes all of the user's tokens, certificates
+// and secret IDs.
 func (s *Service) DisableUser(ctx context.Context, req *hizov1.DisableRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -175,7 +175,7 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	case name.KindUser:
 		u, ok := a.Store.User(p.Name)
 		if !ok {
-			return body, nil // Apply rejects the command
+			return body, nil // the principal does not exist, so the state machine will reject the command
 		}
 		if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 			return nil, err
@@ -196,9 +196,10 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	return body, err
 }
 
-// SetPassword changes a password; an empty one disables password login. The user's other tokens are
-// revoked, because an attacker may have obtained them with the old password. Users who change their
-// own password must give the current one, so that an unattended session is not enough.
+// SetPassword changes a user's password. An empty password disables password login. The user's
+// other tokens are revoked, because an attacker may have obtained them with the old password. Users
+// who change their own password must give the current one, so that an attacker cannot change it
+// from an unattended session.
 func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -224,8 +225,8 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 	return identityToProto(res.Store, p), nil
 }
 
-// passwordBody returns the command that changes a password. For the caller's own password it
-// verifies the current one.
+// passwordBody returns the command that changes a password. If callers change their own password,
+// it first verifies their current password.
 func (s *Service) passwordBody(
 	ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword,
 ) (fsm.Body, error) {
@@ -234,7 +235,7 @@ func (s *Service) passwordBody(
 	u, ok := a.Store.User(p.Name)
 	if !ok {
 		body.User = fsm.User{Name: p.Name}
-		return body, nil // Apply rejects the command
+		return body, nil // the user does not exist, so the state machine will reject the command
 	}
 	if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 		return nil, err
@@ -250,7 +251,7 @@ func (s *Service) passwordBody(
 	return body, err
 }
 
-// currentPassword verifies the current password of users who change their own.
+// currentPassword verifies the current password of a user who changes their own password.
 type currentPassword struct {
 	*account.Passwords
 	user   name.Principal
@@ -260,11 +261,11 @@ type currentPassword struct {
 
 func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.User) error {
 	if a.IsRetry() {
-		return nil // the first request already changed the password; Apply replays its result
+		return nil // the original request already changed the password, and the retry just returns its result
 	}
 	if len(u.Password) == 0 {
-		// The user has no current password to verify. Allow SecurityEngineers to set one, since
-		// they could do so through another account anyway.
+		// The user has no current password to verify. Allow SecurityEngineers to set their own
+		// first password, since they could do so through another account anyway.
 		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 			return nil
 		}
@@ -277,7 +278,8 @@ func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.Use
 	if err != nil || hash == c.proven {
 		return err
 	}
-	if err := a.LimitLoginAttempt(c.user); err != nil { // a stolen token must not help to guess the password
+	// rate-limit like a login, so that a stolen token cannot be used to guess the password
+	if err := a.LimitLoginAttempt(c.user); err != nil {
 		return err
 	}
 	ok, err := c.Hasher.VerifyForChange(ctx, hash, c.given)
@@ -325,7 +327,7 @@ func (s *Service) changeRole(
 		return nil, err
 	}
 	if !policy.IsRole(req.GetRole()) {
-		return nil, apierror.Invalid("role", "there is no such role; the roles are %s",
+		return nil, apierror.Invalid("role", "unknown role; the roles are %s",
 			strings.Join(policy.Roles(), ", "))
 	}
 	if !policy.CanHold(p.Kind) {
@@ -397,9 +399,9 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	return identityToProto(res.Store, p), nil
 }
 
-// CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. The
-// id is derived from the request id and the keyring's MAC key, so a retry returns the same id, even
-// from another leader.
+// CreateSecretID creates a secret ID, a login credential for a workload that is single-use by
+// default. Only its hash is stored. It is derived from the request ID and the keyring's MAC key, so
+// a retry returns the same secret ID, even from another leader.
 func (s *Service) CreateSecretID(
 	ctx context.Context, req *hizov1.CreateSecretIDRequest,
 ) (*hizov1.CreateSecretIDResponse, error) {
@@ -455,8 +457,8 @@ func (s *Service) CreateSecretID(
 // maxCertificateTTL is the maximum lifetime of a client certificate.
 const maxCertificateTTL = 365 * 24 * time.Hour
 
-// IssueCertificate signs a client certificate. The key can be used to log in once the command has
-// committed.
+// IssueCertificate signs a client certificate. The certificate can be used to log in once the Raft
+// command that registers its public key has committed.
 func (s *Service) IssueCertificate(
 	ctx context.Context, req *hizov1.IssueCertificateRequest,
 ) (*hizov1.IssueCertificateResponse, error) {
@@ -495,13 +497,14 @@ func (s *Service) IssueCertificate(
 	if err != nil {
 		return nil, err
 	}
-	// A retry gets a new certificate for the same key. That is fine, because only the key is
-	// stored.
+	// A retry returns a new certificate for the same key. Both certificates work, because the
+	// cluster recognizes a certificate by its public key alone.
 	return &hizov1.IssueCertificateResponse{ChainPem: chain, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
 }
 
-// RevokeTokens revokes all tokens, client certificates and secret ids of a principal. A user can
-// still log in with a password, and a workload through its identity provider.
+// RevokeTokens revokes all tokens, client certificates and secret IDs of a principal. Afterward, a
+// user can still log in with a password, and a workload can still log in through its identity
+// provider.
 func (s *Service) RevokeTokens(
 	ctx context.Context, req *hizov1.RevokeTokensRequest,
 ) (*hizov1.RevokeTokensResponse, error) {
@@ -523,8 +526,8 @@ func (s *Service) RevokeTokens(
 }
 
 // objectIfExists returns a gate.Call.Prepare function that sets call.Object, the name shown in
-// NOT_FOUND and EXISTS errors. If the principal does not exist, those errors name the principal
-// instead.
+// NOT_FOUND and EXISTS errors. If the principal does not exist, the function leaves call.Object
+// empty, so the errors name the principal instead.
 func objectIfExists(call *gate.Call, p name.Principal, object string) func(*gate.Attempt) error {
 	return func(a *gate.Attempt) error {
 		call.Object = ""

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Stop disables a principal and starts rotations without a grace period. It is a single command, so
-// the cluster completes the work even if the caller or the leader fails right afterwards.
+// Stop disables a principal and starts the requested secret rotations without a grace period. Both
+// happen in a single Raft command, so the cluster completes the work even if the caller or the
+// leader fails right afterward.
 func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*hizov1.Identity, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -31,7 +32,8 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 	var rotate []fsm.RotationRun
 	for _, secret := range req.GetRotate() {
 		vault, path, _ := strings.Cut(secret, "/")
-		// Skipping the grace period also requires the permission to configure the rotation.
+		// Require the permission to configure the rotation as well as to run it, because this
+		// rotation skips the configured grace period.
 		for _, action := range []policy.Action{policy.RotationRun, policy.RotationSet} {
 			t, err := request.OnSecret(action, vault, path)
 			if err != nil {

@@ -36,8 +36,8 @@ func loadProvider(res *gate.Result) (*hizov1.IDProvider, error) {
 	return out, err
 }
 
-// updateProvider replaces the ID token provider with an edited copy. If no provider exists and
-// create is true, the edit function receives an empty provider.
+// updateProvider replaces the ID token provider with an edited copy. If no provider exists and the
+// `create` argument is true, the edit function receives an empty provider.
 func (s *Service) updateProvider(
 	ctx context.Context, c *gate.Call, create bool, edit func(*gate.Attempt, *fsm.IDProvider) error,
 ) (*hizov1.IDProvider, error) {
@@ -68,7 +68,8 @@ func addIDKey(a *gate.Attempt, p *fsm.IDProvider) error {
 	return err
 }
 
-// PutIDProvider creates the provider, or changes its publisher.
+// PutIDProvider creates the ID token provider, or changes its publisher (the principal that
+// publishes its public keys).
 func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRequest) (*hizov1.IDProvider, error) {
 	iss := req.GetUrl()
 	u, err := url.Parse(iss)
@@ -136,11 +137,13 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 }
 
 // PublishIDKeys records which public keys were published, which advances the key rotation. The call
-// is restricted, because a false report would activate a key that no verifier knows.
+// needs its own permission, because a false report would activate a signing key that verifiers do
+// not know.
 func (s *Service) PublishIDKeys(ctx context.Context, req *hizov1.PublishIDKeysRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Mutation: req, Prepare: func(a *gate.Attempt) error {
 		a.DependOn(fsm.ObjIDProvider)
-		p, err := grant.LoadIDProvider(a.View) // updateProvider reports the error, after authorization
+		// updateProvider reports any error later, once the caller is authorized
+		p, err := grant.LoadIDProvider(a.View)
 		a.Subjects = onIDProvider(policy.IDTokenPublish, fmt.Sprintf("keys written: %d", len(req.GetWritten())))
 		a.Subjects[0].Granted = err == nil && p.Publisher == a.Caller.Name
 		return nil

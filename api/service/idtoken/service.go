@@ -42,7 +42,8 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits}
 }
 
-// checkAudience rejects the characters that act as separators in an audit detail.
+// checkAudience validates an audience. Spaces and semicolons are rejected, because they are
+// separators in the detail of an audit record.
 func checkAudience(audience string) error {
 	if audience == "" || len(audience) > issuer.MaxAudience || strings.ContainsFunc(audience, func(r rune) bool {
 		return r <= ' ' || r > '~' || r == ';'
@@ -97,8 +98,9 @@ func (s *Service) SetIDAudience(
 	return &hizov1.SetIDAudienceResponse{}, err
 }
 
-// IssueIDToken signs an ID token after its audit record has committed. The policy action is "open",
-// as for encrypted variables, because the token belongs to the pipeline itself.
+// IssueIDToken signs an ID token after its audit record has committed. It requires the "open"
+// permission on the pipeline, as decrypting the pipeline's encrypted variables does. Like those
+// variables, the token belongs to the pipeline itself and not to a secret.
 func (s *Service) IssueIDToken(
 	ctx context.Context, req *hizov1.IssueIDTokenRequest,
 ) (*hizov1.IssueIDTokenResponse, error) {
@@ -142,7 +144,7 @@ func (s *Service) IssueIDToken(
 	token, err := idtoken.Sign(res.Keys, key, idtoken.Claims{
 		Issuer: iss, Subject: "pipeline:" + run.Name + ":" + res.Caller.Name, Audience: audience,
 		IssuedAt: res.Now / 1000, Expires: res.Now/1000 + int64(ttl),
-		// add randomness, because sequence numbers can repeat after a restore
+		// Add a random suffix, because audit sequence numbers can repeat after a restore.
 		ID:    fmt.Sprintf("%d-%s", res.Audit, rand.Text()),
 		Vault: run.Pipeline.Vault, Pipeline: run.Name, Principal: res.Caller.Name,
 	})

@@ -31,7 +31,7 @@ const (
 // defaultBindingTTL is the default maximum lifetime of a token issued through a binding.
 const defaultBindingTTL = time.Hour
 
-// PutBinding creates or updates a binding.
+// PutBinding creates or updates a binding, which maps an issuer's claims to a workload.
 func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest) (*hizov1.Binding, error) {
 	in := req.GetBinding()
 	if _, err := name.Binding(in.GetName()); err != nil {
@@ -141,15 +141,16 @@ func isClaimText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// multiTenantIssuers lists public issuers that sign tokens for all their customers, with the claims
-// that identify the tenant. A binding must constrain one of these claims, and the constraint must
-// match the regular expression, that is, name the complete owner. A pattern such as "org*" would
-// also match an owner that an attacker can register.
+// multiTenantIssuers lists public issuers that sign tokens for all their customers. For each
+// issuer, it maps the claims that identify the tenant to a regular expression. A binding must
+// require a value for one of these claims, and that value must match the expression. The
+// expressions demand a complete owner name, because an attacker could register a name that matches
+// a pattern such as "org*".
 //
-// GitHub's job_workflow_ref does not identify the tenant, because anyone can call a public reusable
-// workflow. The sub claim can have the same content, since a repository's owner chooses its format.
-// Google's email claim identifies the tenant only as a complete address, because many domains are
-// public.
+// GitHub's job_workflow_ref claim does not identify the tenant, because anyone can call a public
+// reusable workflow. The sub claim can be customized to hold that same workflow reference, so it
+// counts only if it names the repository or its owner. Google's email claim counts only as a
+// complete address, because anyone can get an address in many domains.
 var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner,
@@ -168,7 +169,8 @@ var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	},
 }
 
-// wholeOwner matches "org/model" and "org/*", but not "org*".
+// wholeOwner matches claim values and patterns that spell out the owner's full name. It matches
+// "org/model" and "org/*", but not "org*".
 var wholeOwner = regexp.MustCompile(`^[^/*]+[/\n]`)
 
 // checkTenant rejects a binding to a multi-tenant issuer that does not restrict the tenant. The
@@ -187,21 +189,24 @@ func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 		"this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
 }
 
-// checkStoredTenant is checkTenant for a stored binding.
+// checkStoredTenant is like checkTenant, for a stored binding.
 func checkStoredTenant(url string, b fsm.ClaimBinding) error {
 	if multiTenantIssuers[strings.TrimSuffix(url, "/")] == nil {
 		return nil
 	}
 	var c *policy.Condition
 	if b.Condition != "" {
-		// an invalid condition matches nothing, and does not count as a restriction here
+		// If the condition does not parse, c stays nil, so it does not count as restricting the
+		// tenant.
 		c, _ = policy.ParseCondition(b.Condition)
 	}
 	return checkTenant(url, b.Match, c)
 }
 
-// checkBindings rejects a new issuer URL if other tenants could then satisfy one of its bindings.
-// This also applies to a new issuer, because bindings outlive their issuer.
+// checkBindings is called when an issuer's URL changes. It rejects the new URL if it is a
+// multi-tenant issuer whose other tenants could satisfy one of the existing bindings. A newly
+// created issuer is checked too, because bindings remain after an issuer of the same name is
+// deleted.
 func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	a.DependOn(fsm.ObjIssuer(next.Name))
 	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL {

@@ -41,8 +41,9 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, federation: c.Federation}
 }
 
-// defaultAudience returns the audience that is expected unless an issuer configures others. Clients
-// derive it from the serial number in the subject of the cluster's CA.
+// defaultAudience returns the token audience for issuers that configure none. It is derived from
+// the cluster ID. Clients can compute it too, because the cluster's CA certificate has that ID as
+// its subject's serial number.
 func defaultAudience(id [16]byte) string { return hizov1.AudiencePrefix + hex.EncodeToString(id[:]) }
 
 // PutIssuer creates or updates an issuer.
@@ -76,7 +77,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	}
 	t := request.OnIssuer(policy.IssuerPut, record.Name)
 	t.Detail = issuerDetail(&record)
-	// parse keys only for authorized callers
+	// Defer the check, so that keys are parsed only for authorized callers.
 	valid := sync.OnceValue(func() error { return s.federation.Check(record) })
 	var stored fsm.Issuer
 	res, err := s.gate.Do(ctx, &gate.Call{

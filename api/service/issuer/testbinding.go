@@ -38,7 +38,7 @@ func (s *Service) TestBinding(
 	})
 }
 
-// bindingTest collects the results of the checks.
+// bindingTest collects the results of the checks that TestBinding performs.
 type bindingTest struct{ *hizov1.TestBindingResponse }
 
 func (t *bindingTest) check(ok bool, what, detail string) {
@@ -71,7 +71,7 @@ func (s *Service) testBinding(
 		return t.TestBindingResponse, nil
 	}
 	assertion, err := own.Verify(ctx, e, res.Now)
-	if why, refused := issuer.Reason(err); refused {
+	if why, rejected := issuer.Reason(err); rejected {
 		detail := mismatchDetail(why, own, claims, res.Now)
 		if failure, _ := s.federation.KeyStatus(own.Issuer); why == issuer.NoKeys && failure != "" {
 			detail = string(why) + ": " + failure
@@ -133,7 +133,7 @@ func parseEvidence(text string) (*federation.Evidence, issuer.Claims, error) {
 		e.Chain = append(e.Chain, cert)
 	}
 	if len(e.Chain) == 0 {
-		return nil, nil, &issuer.Refusal{Why: issuer.Malformed}
+		return nil, nil, &issuer.Rejection{Why: issuer.Malformed}
 	}
 	claims := issuer.Claims{}
 	if len(e.Chain[0].URIs) == 1 {

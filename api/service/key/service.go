@@ -1,5 +1,6 @@
 // Package key implements KeyService, which lists and rotates the cluster's own keys and the key
-// holders' shares. It only commits the request; the leader performs the rotation in the background.
+// holders' shares. The service only commits a rotation request. The leader performs the rotation in
+// the background.
 package key
 
 import (
@@ -26,7 +27,7 @@ import (
 type Keys interface {
 	CheckRotatable(subject string) error
 	VaultKeyBody(vault string) (fsm.KeyAdd, error)
-	OperatorsBody(recipients []string, threshold int) (fsm.OperatorsPropose, error)
+	KeyHoldersBody(recipients []string, threshold int) (fsm.KeyHoldersPropose, error)
 }
 
 // Config holds the dependencies of a Service.
@@ -49,13 +50,13 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, keys: c.Keys}
 }
 
-// onKeys returns the subject of an action on a group of keys, such as "root", "certificates" or
-// "vault/NAME".
+// onKeys returns the authorization subject for an action on a group of keys, such as "root",
+// "certificates" or "vault/NAME".
 func onKeys(action policy.Action, subject string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: subject}
 }
 
-// RotateVault adds a key generation to a vault.
+// RotateVault adds a new generation of a vault's encryption key.
 func (s *Service) RotateVault(
 	ctx context.Context, req *hizov1.RotateVaultRequest,
 ) (*hizov1.RotateVaultResponse, error) {
@@ -84,7 +85,7 @@ func (s *Service) RotateVault(
 // checkSubject validates the name of the keys to rotate.
 func checkSubject(store *fsm.Store, text string) error {
 	switch text {
-	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults:
+	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyKeyHolderShares, fsm.KeyCertificates, fsm.KeyVaults:
 		return nil
 	}
 	if vault, ok := strings.CutPrefix(text, "vault/"); ok {
@@ -96,23 +97,25 @@ func checkSubject(store *fsm.Store, text string) error {
 		}
 		return nil
 	}
-	return apierror.Invalid("subject", "rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
+	return apierror.Invalid("subject",
+		"rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
 }
 
-// Rotate starts a key rotation. If that rotation is already in progress, it continues.
+// Rotate starts a key rotation. If the same keys are already being rotated, that rotation
+// continues.
 func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	t := onKeys(policy.KeysRotate, what)
 	c := &gate.Call{Mutation: req}
-	if len(req.GetOperators()) > 0 || req.GetThreshold() > 0 {
-		if what != fsm.KeyOperatorShares {
-			return nil, apierror.Invalid("operators", "operators and threshold are for operator-shares only")
+	if len(req.GetKeyHolders()) > 0 || req.GetThreshold() > 0 {
+		if what != fsm.KeyKeyHolderShares {
+			return nil, apierror.Invalid("key_holders", "key holders and threshold are for key-holder-shares only")
 		}
-		t.Action = policy.KeysOperators
+		t.Action = policy.KeysHolders
 	}
 	if len(what) > maxSubject {
 		return nil, apierror.Invalid("subject",
-			"rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
+			"rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
 	}
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		if err := checkSubject(a.Store, what); err != nil {
@@ -123,13 +126,13 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		}
 		return &fsm.KeyRotationBegin{Name: what}, nil
 	}
-	if what == fsm.KeyOperatorShares {
-		if len(req.GetOperators()) > 0 {
-			if _, err := request.ParseOperators(req.GetOperators()); err != nil {
+	if what == fsm.KeyKeyHolderShares {
+		if len(req.GetKeyHolders()) > 0 {
+			if _, err := request.ParseKeyHolders(req.GetKeyHolders()); err != nil {
 				return nil, err
 			}
 		}
-		c.Body = func(a *gate.Attempt) (fsm.Body, error) { return s.proposeOperators(a, req) }
+		c.Body = func(a *gate.Attempt) (fsm.Body, error) { return s.proposeKeyHolders(a, req) }
 	}
 	c.Subjects = []gate.Subject{t}
 	res, err := s.gate.Do(ctx, c)
@@ -144,24 +147,24 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 // name.
 const maxSubject = 128
 
-// proposeOperators generates new shares for the key holders.
-func (s *Service) proposeOperators(a *gate.Attempt, req *hizov1.RotateRequest) (fsm.Body, error) {
+// proposeKeyHolders generates new Shamir shares for the key holders.
+func (s *Service) proposeKeyHolders(a *gate.Attempt, req *hizov1.RotateRequest) (fsm.Body, error) {
 	a.DependOn(fsm.ObjCluster)
-	a.DependOn(fsm.ObjOperatorsNext)
-	if next, _ := a.Store.OperatorSets(); next != nil {
-		return nil, apierror.Conflict("new operators' shares wait for their operators already: have them confirmed (hizo operator confirm), or drop them (hizo cluster rotate operator-shares --abort)")
+	a.DependOn(fsm.ObjKeyHoldersNext)
+	if next, _ := a.Store.KeyHolderSets(); next != nil {
+		return nil, apierror.Conflict("new key holders' shares wait for their key holders already: have them confirmed (hizo operator confirm), or drop them (hizo cluster rotate key-holder-shares --abort)")
 	}
-	operators := len(req.GetOperators())
-	if operators == 0 {
-		operators = len(a.Cluster.OperatorRecipients)
+	keyHolders := len(req.GetKeyHolders())
+	if keyHolders == 0 {
+		keyHolders = len(a.Cluster.KeyHolderRecipients)
 	}
-	if t := int(req.GetThreshold()); t > operators && operators > 0 {
-		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d",
-			operators)
+	if t := int(req.GetThreshold()); t > keyHolders && keyHolders > 0 {
+		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of key holders, %d",
+			keyHolders)
 	}
-	body, err := s.keys.OperatorsBody(req.GetOperators(), int(req.GetThreshold()))
+	body, err := s.keys.KeyHoldersBody(req.GetKeyHolders(), int(req.GetThreshold()))
 	if errors.Is(err, cluster.ErrNoRecipients) {
-		return nil, apierror.Invalid("operators", "%s", err)
+		return nil, apierror.Invalid("key_holders", "%s", err)
 	}
 	if errors.Is(err, shares.ErrThreshold) {
 		return nil, apierror.Invalid("threshold", "%s", err)
@@ -169,12 +172,12 @@ func (s *Service) proposeOperators(a *gate.Attempt, req *hizov1.RotateRequest) (
 	return &body, err
 }
 
-// SetKeySchedule sets or removes a schedule.
+// SetKeySchedule sets or removes the rotation schedule of a group of keys.
 func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeyScheduleRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	if len(what) > maxSubject {
 		return nil, apierror.Invalid("subject",
-			"a subject is root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
+			"a subject is root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
 	}
 	in := req.GetSchedule()
 	res, err := s.gate.Do(ctx, &gate.Call{
@@ -224,7 +227,8 @@ func (s *Service) ListKeyRotations(
 	return gate.Read(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{onKeys(policy.KeysList, "")},
 	}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
-		var all []proto.Message // the response's two lists are paginated as one
+		// the key rotations followed by the vaults, so that both are paginated as one list
+		var all []proto.Message
 		for _, k := range res.Store.KeyRotations() {
 			all = append(all, rotationToProto(k))
 		}
@@ -240,7 +244,8 @@ func (s *Service) ListKeyRotations(
 				vaults[vault] = v
 				all = append(all, v)
 			}
-			if k.Generation > v.KeyGeneration { // keys are sorted by generation
+			// keys are listed oldest first, so this key supersedes those counted so far
+			if k.Generation > v.KeyGeneration {
 				v.StaleDataKeys += v.DataKeys
 				if v.KeyGeneration != 0 {
 					v.OlderGenerations++
@@ -268,95 +273,96 @@ func (s *Service) ListKeyRotations(
 	})
 }
 
-// OperatorShares returns the key holders' share files. Each is encrypted to its holder's age
-// identity.
-func (s *Service) OperatorShares(
-	ctx context.Context, _ *hizov1.OperatorSharesRequest,
-) (*hizov1.OperatorSharesResponse, error) {
+// KeyHolderShares returns the key holders' Shamir share files. Each file is encrypted to its
+// holder's public key, in the age format.
+func (s *Service) KeyHolderShares(
+	ctx context.Context, _ *hizov1.KeyHolderSharesRequest,
+) (*hizov1.KeyHolderSharesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)},
-	}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
-		next, current := res.Store.OperatorSets()
+		Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyKeyHolderShares)},
+	}, func(res *gate.Result) (*hizov1.KeyHolderSharesResponse, error) {
+		next, current := res.Store.KeyHolderSets()
 		set := next
 		if set == nil {
 			set = current
 		}
 		if set == nil {
 			return nil, apierror.NotFound(
-				"the operators' shares have not been rotated: those of `hizo cluster init` are in force")
+				"the key holders' shares have not been rotated: those of `hizo cluster init` are in force")
 		}
-		if err := res.VerifyMAC(*set, set.MAC, fsm.ObjOperatorsNext); err != nil {
+		if err := res.VerifyMAC(*set, set.MAC, fsm.ObjKeyHoldersNext); err != nil {
 			return nil, err
 		}
-		return operatorsToProto(set, next == nil), nil
+		return keyHoldersToProto(set, next == nil), nil
 	})
 }
 
-func operatorsToProto(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResponse {
-	out := &hizov1.OperatorSharesResponse{
+func keyHoldersToProto(set *fsm.KeyHolderSet, inForce bool) *hizov1.KeyHolderSharesResponse {
+	out := &hizov1.KeyHolderSharesResponse{
 		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()),
 		Needed:       uint32(set.RequiredConfirmations()),
 		ProposedUnix: set.Proposed / 1000,
 	}
 	for i, r := range set.Recipients {
-		out.Shares = append(out.Shares, &hizov1.OperatorShare{
-			Operator: uint32(i + 1), Recipient: r, File: set.Files[i], ConfirmedUnix: set.Confirmed[i] / 1000,
+		out.Shares = append(out.Shares, &hizov1.KeyHolderShare{
+			KeyHolder: uint32(i + 1), Recipient: r, File: set.Files[i], ConfirmedUnix: set.Confirmed[i] / 1000,
 		})
 	}
 	return out
 }
 
-// ConfirmOperatorShare records that a key holder has received a new share. The leader activates the
-// new shares once enough key holders have confirmed.
-func (s *Service) ConfirmOperatorShare(
-	ctx context.Context, req *hizov1.ConfirmOperatorShareRequest,
-) (*hizov1.OperatorSharesResponse, error) {
-	if len(req.GetCode()) != 32 || req.GetOperator() == 0 || req.GetOperator() > request.MaxOperators {
-		return nil, apierror.Invalid("code", "send what `hizo operator confirm` makes of the new share")
+// ConfirmKeyHolderShare records that a key holder has received a new Shamir share. The leader
+// activates the new shares once enough key holders have confirmed.
+func (s *Service) ConfirmKeyHolderShare(
+	ctx context.Context, req *hizov1.ConfirmKeyHolderShareRequest,
+) (*hizov1.KeyHolderSharesResponse, error) {
+	if len(req.GetCode()) != 32 || req.GetKeyHolder() == 0 || req.GetKeyHolder() > request.MaxKeyHolders {
+		return nil, apierror.Invalid("code", "send what `hizo operator confirm` derives from the new share")
 	}
-	t := onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)
+	t := onKeys(policy.KeysConfirm, fsm.KeyKeyHolderShares)
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(*gate.Attempt) (fsm.Body, error) {
-			return &fsm.OperatorsConfirm{Index: int(req.GetOperator()), Code: req.GetCode()}, nil
+			return &fsm.KeyHoldersConfirm{Index: int(req.GetKeyHolder()), Code: req.GetCode()}, nil
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	next, current := res.Store.OperatorSets()
+	next, current := res.Store.KeyHolderSets()
 	set := next
 	if set == nil {
 		set = current
 	}
 	if set == nil {
-		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "set of operator shares")
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "set of key holder shares")
 	}
-	out := operatorsToProto(set, next == nil)
+	out := keyHoldersToProto(set, next == nil)
 	for _, share := range out.Shares {
-		share.File = nil // only OperatorShares returns the share files, and it is audited separately
+		share.File = nil // clients must fetch share files with KeyHolderShares, which is audited separately
 	}
 	return out, nil
 }
 
-// AbortOperatorShares discards the pending shares.
-func (s *Service) AbortOperatorShares(
-	ctx context.Context, req *hizov1.AbortOperatorSharesRequest,
-) (*hizov1.AbortOperatorSharesResponse, error) {
+// AbortKeyHolderShares discards the key holders' new Shamir shares that have not been activated
+// yet.
+func (s *Service) AbortKeyHolderShares(
+	ctx context.Context, req *hizov1.AbortKeyHolderSharesRequest,
+) (*hizov1.AbortKeyHolderSharesResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
-		Subjects: []gate.Subject{onKeys(policy.KeysRotate, fsm.KeyOperatorShares)},
+		Subjects: []gate.Subject{onKeys(policy.KeysRotate, fsm.KeyKeyHolderShares)},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			a.DependOn(fsm.ObjOperatorsNext)
-			next, _ := a.Store.OperatorSets()
+			a.DependOn(fsm.ObjKeyHoldersNext)
+			next, _ := a.Store.KeyHolderSets()
 			if next == nil {
-				return nil, apierror.NotFound("no operators' shares wait for their operators")
+				return nil, apierror.NotFound("no key holders' shares wait for their key holders")
 			}
-			return &fsm.OperatorsAbort{Deal: next.Deal}, nil
+			return &fsm.KeyHoldersAbort{Deal: next.Deal}, nil
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.AbortOperatorSharesResponse{}, nil
+	return &hizov1.AbortKeyHolderSharesResponse{}, nil
 }

@@ -14,7 +14,7 @@ import (
 func (s *Service) ListFailed(
 	ctx context.Context, req *hizov1.ListFailedLeasesRequest,
 ) (*hizov1.ListLeasesResponse, error) {
-	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(),
+	return s.list(ctx, gate.OnSystem(policy.LeaseFailedList), req.GetAfter(), req.GetLimit(),
 		(*fsm.Store).IrrevocableLeases)
 }
 
@@ -22,7 +22,7 @@ func (s *Service) ListFailed(
 func (s *Service) RetryFailed(
 	ctx context.Context, req *hizov1.FailedLeasesRequest,
 ) (*hizov1.FailedLeasesResponse, error) {
-	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body {
+	return s.changeIrrevocable(ctx, policy.LeaseFailedRetry, req, func(ids [][16]byte) fsm.Body {
 		return &fsm.LeaseRetry{IDs: ids}
 	})
 }
@@ -31,12 +31,13 @@ func (s *Service) RetryFailed(
 func (s *Service) ClearFailed(
 	ctx context.Context, req *hizov1.FailedLeasesRequest,
 ) (*hizov1.FailedLeasesResponse, error) {
-	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body {
+	return s.changeIrrevocable(ctx, policy.LeaseFailedClear, req, func(ids [][16]byte) fsm.Body {
 		return &fsm.LeaseForget{IDs: ids}
 	})
 }
 
-// changeIrrevocable commits the command that body builds for the selected irrevocable leases.
+// changeIrrevocable commits a command for the irrevocable leases that the request selects. The
+// `body` function builds the command from their IDs.
 func (s *Service) changeIrrevocable(
 	ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body,
 ) (*hizov1.FailedLeasesResponse, error) {
@@ -68,7 +69,7 @@ func (s *Service) changeIrrevocable(
 			for _, id := range named {
 				l, ok := a.Store.Lease(id)
 				if !ok {
-					l = fsm.Lease{ID: id} // Apply rejects the command
+					l = fsm.Lease{ID: id} // no such lease, so the state machine will reject the command
 				}
 				leases = append(leases, l)
 			}

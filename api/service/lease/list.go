@@ -16,7 +16,9 @@ import (
 
 // leaseSelection selects the leases to list or revoke.
 type leaseSelection struct {
-	of, name string // selector kind and value for fsm.Store.Leases; empty selects all leases
+	// arguments for fsm.Store.Leases: what to filter by, and the value to match; empty for all
+	// leases
+	of, name string
 	subject  gate.Subject
 }
 
@@ -96,9 +98,9 @@ func (s *Service) list(
 		})
 }
 
-// onLease sets the attempt's subject to an action on the owner of a lease. If the lease does not
-// exist, the caller is treated as its owner, so that the error is NOT_FOUND instead of
-// PERMISSION_DENIED.
+// onLease sets what the call must be authorized for: the given action on the lease's owner. If the
+// lease does not exist, the caller is treated as the owner, so that the error is NOT_FOUND instead
+// of PERMISSION_DENIED.
 func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	t, of := gate.OnSystem(action), ""
 	if l, ok := a.Store.Lease(id); ok {
@@ -108,7 +110,9 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 		}
 		t, of = gate.OnIdentity(action, p), " of "+l.Vault+"/"+l.Role
 		a.Entitled = p == a.Caller.Principal
-	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) { // a SecurityEngineer may see all leases
+		// The lease does not exist. SecurityEngineers need not be treated as its owner, because
+		// they are authorized for all leases.
+	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 		t = gate.OnIdentity(action, a.Caller.Principal)
 	}
 	t.Detail = "lease " + fsm.LeaseText(id) + of

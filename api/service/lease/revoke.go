@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Revoke revokes one or more leases. Once it returns, they can be neither released nor renewed. The
-// leader then drops their database users in the background.
+// Revoke revokes one or more leases. After it returns, the leases cannot be renewed, and their
+// credentials are no longer released. The leader then drops their database users in the background.
 func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (*hizov1.RevokeLeasesResponse, error) {
 	body := &fsm.LeaseRevoke{}
 	c := &gate.Call{
@@ -32,7 +32,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }
 	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
-		// claims belong in the encrypted part of the audit record
+		// Pass the claim as Reason, which is stored in the encrypted part of the audit record.
 		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes)
 	case own && !one && !many:
 		c.Self, c.Detail, c.Body = policy.LeaseRevoke, "leases of the login", revokeOwnLeases

@@ -27,7 +27,7 @@ const (
 	maxLeaseConfig    = 16 << 10 // total size of a role's options, in bytes
 )
 
-// PutRole creates or updates a role.
+// PutRole creates or updates a lease role.
 func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -44,7 +44,8 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	if err != nil {
 		return nil, err
 	}
-	// Check the options after authorization: the error messages describe this node's configuration.
+	// Check the options only after authorization, because the error messages reveal this node's
+	// configuration.
 	checked := sync.OnceValue(func() error { return s.engine.Check(req.GetKind(), req.GetConfig()) })
 	t.Detail = fmt.Sprintf("%s, admin %s", request.Truncate(role.Server, fsm.MaxName), admin)
 	res, err := s.gate.Do(ctx, &gate.Call{
@@ -129,7 +130,7 @@ func leaseRoleToProto(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 	}
 }
 
-// ListRoles lists the roles of a vault.
+// ListRoles lists the lease roles of a vault.
 func (s *Service) ListRoles(
 	ctx context.Context, req *hizov1.ListLeaseRolesRequest,
 ) (*hizov1.ListLeaseRolesResponse, error) {
@@ -147,7 +148,7 @@ func (s *Service) ListRoles(
 		})
 }
 
-// GetRole returns one role.
+// GetRole returns one lease role.
 func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	t, err := onLeaseRole(policy.LeaseRoleList, req.GetVault(), req.GetName())
 	if err != nil {
@@ -159,7 +160,7 @@ func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*h
 		})
 }
 
-// DeleteRole removes a role and revokes its leases.
+// DeleteRole removes a lease role and revokes its leases.
 func (s *Service) DeleteRole(
 	ctx context.Context, req *hizov1.LeaseRoleRequest,
 ) (*hizov1.DeleteLeaseRoleResponse, error) {

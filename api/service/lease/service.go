@@ -36,7 +36,7 @@ type Config struct {
 	Limits *request.Limits
 	Logger *slog.Logger
 	Leader cluster.Leader
-	Engine *lease.Engine // lease engine; nil disables leases
+	Engine *lease.Engine // nil disables leases
 }
 
 // Service implements hizov1.LeaseServiceServer.
@@ -45,9 +45,9 @@ type Service struct {
 	gate   *gate.Gate
 	limits *request.Limits
 	log    *slog.Logger
-	engine *lease.Engine // nil if this node has no targets configured
-	// admin returns a lease role's admin credential. The release gets its own audit record, with
-	// the argument why as the detail.
+	engine *lease.Engine // nil if this node is not configured to issue leases
+	// admin returns a lease role's admin credential. Each call writes an audit record, with the
+	// `why` argument as its detail.
 	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
 }
 
@@ -64,10 +64,10 @@ func New(c Config) *Service {
 	}
 }
 
-// checkAvailable returns an error if this node has no lease targets.
+// checkAvailable returns an error if this node is not configured to issue leases.
 func (s *Service) checkAvailable() error {
 	if s.engine == nil {
-		return apierror.Newf(hizov1.ReasonTarget, "this node makes no leases, because it was started without targets")
+		return apierror.Newf(hizov1.ReasonTarget, "this node cannot issue leases, because it was started without targets")
 	}
 	return nil
 }
@@ -93,9 +93,9 @@ func (m *pendingLease) wipe() {
 	m.admin.Wipe()
 }
 
-// Issue creates a database user and releases its credential, encrypted to the client's
-// per-execution key. It commits the lease in the creating state, creates the user on the server,
-// and then commits the lease as active. If Issue is interrupted in between, the lease expires on
+// Issue creates a database user and returns its credential, encrypted to the public key in the
+// request. It commits the lease in the "creating" state, creates the user on the database server,
+// and then commits the lease as "active". If Issue is interrupted in between, the lease expires on
 // its own.
 func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hizov1.IssueLeaseResponse, error) {
 	if err := s.checkAvailable(); err != nil {
@@ -138,10 +138,10 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 		return nil, err
 	}
 	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); err != nil {
-		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be made", err))
+		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be created", err))
 	}
-	// Authorize again: a caller who lost the permission while the user was being created gets
-	// nothing.
+	// Authorize again, because the caller may have lost the permission while the database user was
+	// being created.
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: leaseReq.prepare, Reason: req.GetExecution(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -154,9 +154,9 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	return s.release(res, req, m)
 }
 
-// retryIfRevoked converts the error for a lease that was revoked, or expired through a jump in
-// cluster time, while its user was being created. The client retries, which checks its permission
-// again.
+// retryIfRevoked converts err to a retryable error if the lease was revoked while its database user
+// was being created. It does the same if a jump in cluster time expired the lease. The client's
+// retry is then authorized from scratch.
 func retryIfRevoked(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok &&
 		(e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
@@ -165,13 +165,15 @@ func retryIfRevoked(err error) error {
 	return err
 }
 
-// leaseRequest is a request to issue or renew a lease. Principals that run a pipeline may do both
-// for any lease role that the pipeline references.
+// leaseRequest is a request to issue or renew a lease. A principal that runs a pipeline may issue
+// and renew leases of any role that the pipeline references.
 type leaseRequest struct {
 	*Service
-	subject  gate.Subject
-	upstream *grant.UpstreamUse // if set, access to the upstream is authorized instead of subject
-	pipeline string             // the caller's pipeline as VAULT/NAME, or ""
+	subject gate.Subject
+	// If upstream is set, the caller needs permission to use that upstream, and the subject field
+	// is ignored.
+	upstream *grant.UpstreamUse
+	pipeline string // the caller's pipeline as VAULT/NAME, or ""
 }
 
 func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
@@ -184,8 +186,9 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 		return err
 	}
 	w.pipeline = a.PipelineName()
-	// A workload's leases are tied to its own pipeline, even if the call names another. SetSubjects
-	// has added that pipeline to the read set.
+	// A workload's leases are tied to the workload's own pipeline, even if the call names another
+	// pipeline. DependOn is not needed here, because SetSubjects has already called it for that
+	// pipeline.
 	if p, runs := a.Store.PipelineOf(a.Caller.Name); runs {
 		w.pipeline = p.Vault + "/" + p.Name
 	}
@@ -201,7 +204,7 @@ func (w *leaseRequest) newLease(
 	a.DependOn(fsm.ObjLeaseRole(req.GetVault(), req.GetRole()))
 	var ok bool
 	if m.role, ok = a.Store.LeaseRole(req.GetVault(), req.GetRole()); !ok {
-		return m, apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", req.GetVault(),
+		return m, apierror.NotFound("lease role %s/%s not found: create it with `hizo lease role put`", req.GetVault(),
 			req.GetRole())
 	}
 	if err := a.VerifyMAC(m.role, m.role.MAC, fsm.ObjLeaseRole(m.role.Vault, m.role.Name)); err != nil {
@@ -217,7 +220,7 @@ func (w *leaseRequest) newLease(
 	}
 	var err error
 	if m.admin, err = w.admin(ctx, m.role,
-		"to make a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
+		"to create a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
 		if errors.Is(err, lease.ErrAdmin) {
 			return m, apierror.Newf(hizov1.ReasonTarget, "%s", err.Error())
 		}
@@ -285,10 +288,11 @@ func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 	return until
 }
 
-// abandon revokes a lease whose credential will not be released, instead of waiting for it to
-// expire. A node that has lost leadership cannot commit the revocation, so it drops the database
-// user itself. The node may have been paused for so long that the cluster has already deleted the
-// lease. The password was never released.
+// abandon revokes a lease whose credential will not be returned to the client, instead of waiting
+// for the lease to expire. If the revocation cannot be committed, for example after a loss of
+// leadership, this node drops the database user itself. It cannot leave that to the new leader: if
+// this node was paused for a long time, the new leader may already have deleted the lease. Until it
+// is dropped, the database user is harmless, because no client has its password.
 func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -304,7 +308,7 @@ func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error
 	return why
 }
 
-// targetError logs a failure of the target server, and converts it for the client.
+// targetError logs an error from a lease's database server, and converts it for the client.
 func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	if errors.Is(err, context.Canceled) {
 		return err
@@ -317,7 +321,7 @@ func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	}
 }
 
-// Renew extends one of the caller's leases. Like Issue, it requires the lease permission.
+// Renew extends one of the caller's leases. Like Issue, it requires the "lease" permission.
 func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hizov1.Lease, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -396,8 +400,8 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if !ok || !known {
 		return nil, noSuchLease(req.GetId())
 	}
-	// Update the database server only after the commit. If the update fails, the database user
-	// expires before the lease, never after it.
+	// Update the database server only after the renewal has committed. A failed update then makes
+	// the database user expire too early, instead of outliving the lease.
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 		return nil, err // a forged role could redirect the admin credential to another server
 	}
@@ -413,10 +417,11 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 }
 
 func noSuchLease(id string) error {
-	return apierror.NotFound("there is no lease %s: it has ended, or never existed", id)
+	return apierror.NotFound("lease %s not found: it has expired, was revoked, or never existed", id)
 }
 
-// expiredIfRevoking converts the CONFLICT for a lease that is being revoked to EXPIRED.
+// expiredIfRevoking converts a CONFLICT error, which means that the lease is being revoked, to an
+// EXPIRED error.
 func expiredIfRevoking(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
 		return apierror.Newf(hizov1.ReasonExpired, "the lease is being revoked: get another one")
@@ -432,7 +437,8 @@ func parseLeaseID(text string) ([16]byte, error) {
 	return id, nil
 }
 
-// checkTTL validates a requested TTL. newLease checks it against the role's maximum.
+// checkTTL checks a requested TTL against the global maximum. The role's own maximum is checked
+// later, in newLease.
 func checkTTL(seconds int64) error {
 	if seconds < 0 || seconds > int64(maxLeaseTTL/time.Second) {
 		return apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)
@@ -444,7 +450,7 @@ func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecon
 
 var leaseStates = map[fsm.LeaseState]string{
 	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking",
-	fsm.LeaseIrrevocable: "dead",
+	fsm.LeaseIrrevocable: "failed",
 }
 
 func leaseToProto(l fsm.Lease) *hizov1.Lease {

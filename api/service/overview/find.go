@@ -32,7 +32,7 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 	// Users paste secrets into search fields, so the text goes into the encrypted part of the audit
 	// record.
 	call := &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText(),
+		Subjects: []gate.Subject{gate.OnSystem(policy.Search)}, Detail: req.GetKind(), Reason: req.GetText(),
 	}
 	return readVisible(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
 		out := &hizov1.FindResponse{}
@@ -70,7 +70,8 @@ type nameList struct {
 
 func (l nameList) cursor() string { return l.kind + ":" + l.prefix }
 
-// nameLists returns the lists that the caller may read, in the order of their cursors.
+// nameLists returns the lists of names that the caller may read, sorted by their pagination
+// cursors.
 func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) {
 	wants := func(k string) bool { return kind == "" || kind == k }
 	if wants("identity") && s.may(policy.UserList) {
@@ -119,7 +120,7 @@ func inBatches[T any](after string, read func(after string) []T, cursor func(T) 
 	}
 }
 
-// cursorsOf returns only the cursors of a list.
+// cursorsOf converts an iterator over (cursor, item) pairs to an iterator over only the cursors.
 func cursorsOf[T any](list func(after string) iter.Seq2[string, T]) func(string) iter.Seq[string] {
 	return func(after string) iter.Seq[string] {
 		return func(yield func(string) bool) { list(after)(func(cursor string, _ T) bool { return yield(cursor) }) }

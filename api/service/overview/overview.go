@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
 )
@@ -20,12 +20,13 @@ import (
 // Thresholds for items that need attention. They are documented in docs/web.md.
 const (
 	maxItemsPerKind = 20
-	sealWarning     = 14 * 24 * time.Hour
-	oldBackup       = 48 * time.Hour // same as the shipped alert rule
+	expiryWarning   = 14 * 24 * time.Hour
+	oldBackup       = 48 * time.Hour // same threshold as in the bundled Prometheus alert rule
 
-	burstSize    = 10 // number of denials of one identity that count as a burst
-	burstWindow  = 10 * time.Minute
-	burstRecords = 5000 // search only the newest records, so that latency does not grow with load
+	burstSize   = 10 // this many denials of one identity within burstWindow count as a burst
+	burstWindow = 10 * time.Minute
+	// number of recent audit records searched for bursts; bounded to keep latency constant
+	burstRecords = 5000
 )
 
 type overviewItem = hizov1.GetOverviewResponse_Item
@@ -34,7 +35,7 @@ type overviewItem = hizov1.GetOverviewResponse_Item
 // secrets.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
 	return readVisible(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.Now)},
+		Subjects: []gate.Subject{gate.OnSystem(policy.Status)},
 	}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out, status := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}, s.node.Status()
 		part := func(kind string, right policy.Action, collect func() []*overviewItem) {
@@ -52,16 +53,16 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 		}
 		part("node", policy.ClusterMembers, func() []*overviewItem { return v.waitingNodes(status) })
 		part("rotation", policy.RotationList, v.waitingRotations)
-		part("lease", policy.LeaseDeadList, v.waitingLeases)
+		part("lease", policy.LeaseFailedList, v.waitingLeases)
 		part("pipeline", policy.PipelineList, v.waitingPipelines)
 		part("shares", policy.KeysConfirm, v.waitingShares)
 		part("backup", policy.BackupList, func() []*overviewItem { return v.waitingBackup(status) })
 		part("sink", policy.SinkList, v.waitingSinks)
-		part("refusals", policy.AuditRead, func() []*overviewItem {
+		part("denials", policy.AuditRead, func() []*overviewItem {
 			items, err := v.denialBursts(ctx)
 			if err != nil && ctx.Err() == nil {
 				s.log.Warn("the newest audit records could not be read", "error", err)
-				out.Unavailable = append(out.Unavailable, "refusals")
+				out.Unavailable = append(out.Unavailable, "denials")
 			}
 			return items
 		})
@@ -119,8 +120,8 @@ func (s *callerView) waitingRotations() (items []*overviewItem) {
 }
 
 func (s *callerView) waitingLeases() (items []*overviewItem) {
-	dead, _ := s.Store.IrrevocableLeases("", scanBatch)
-	for _, l := range dead {
+	irrevocable, _ := s.Store.IrrevocableLeases("", scanBatch)
+	for _, l := range irrevocable {
 		items = append(items, &overviewItem{
 			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
 			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault,
@@ -146,19 +147,19 @@ func (s *callerView) waitingPipelines() (items []*overviewItem) {
 }
 
 func (s *callerView) waitingVariable(v fsm.PipelineVariable) *overviewItem {
-	sealed, err := sealedvalue.Parse(string(v.SealedValue))
+	encrypted, err := encryptedvar.Parse(string(v.Encrypted))
 	if err != nil {
 		return nil // the variable has no stored encrypted value
 	}
-	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
-	case s.Now/1000 >= sealed.Expires:
+	switch warned := encrypted.Expires - int64(expiryWarning.Seconds()); {
+	case s.Now/1000 >= encrypted.Expires:
 		return &overviewItem{
 			Text: "The encrypted variable " + v.Name + " has expired. Encrypt it again.", Failing: true,
-			SinceUnix: sealed.Expires,
+			SinceUnix: encrypted.Expires,
 		}
 	case s.Now/1000 >= warned:
 		return &overviewItem{
-			Text: "The encrypted variable " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) +
+			Text: "The encrypted variable " + v.Name + " expires at " + request.FormatTime(encrypted.Expires*1000) +
 				". Encrypt it again.",
 		}
 	}
@@ -166,14 +167,14 @@ func (s *callerView) waitingVariable(v fsm.PipelineVariable) *overviewItem {
 }
 
 func (s *callerView) waitingShares() []*overviewItem {
-	next, current := s.Store.OperatorSets()
+	next, current := s.Store.KeyHolderSets()
 	set := cmp.Or(next, current)
 	if set == nil || !slices.Contains(set.Confirmed, 0) {
 		return nil
 	}
 	confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
 	return []*overviewItem{{
-		Text: fmt.Sprintf("%d of %d operators have confirmed their new share.", len(confirmed),
+		Text: fmt.Sprintf("%d of %d key holders have confirmed their new share.", len(confirmed),
 			len(set.Recipients)),
 		SinceUnix: set.Proposed / 1000, Command: "hizo operator shares",
 	}}
@@ -198,10 +199,10 @@ func (s *callerView) waitingBackup(status cluster.Status) []*overviewItem {
 func (s *callerView) waitingSinks() (items []*overviewItem) {
 	for _, c := range s.Store.SinkChanges() {
 		text := c.By +
-			" has proposed to change an audit sink or the retention. A second person has to confirm or cancel that."
+			" has proposed to change an audit sink or the retention. A second user has to confirm or cancel that."
 		if c.Confirmation.By != "" {
 			text = "A change of an audit sink or the retention takes effect at " +
-				request.FormatTime(c.Confirmation.Due) + ", unless somebody cancels it."
+				request.FormatTime(c.Confirmation.Due) + ", unless it is canceled."
 		}
 		items = append(items, &overviewItem{Name: c.ID, Text: text, Command: "hizo audit sink list"})
 	}
@@ -227,7 +228,7 @@ func (s *callerView) denialBursts(ctx context.Context) (items []*overviewItem, e
 	for _, who := range slices.Sorted(maps.Keys(counts)) {
 		if counts[who] >= burstSize {
 			items = append(items, &overviewItem{
-				Name: who, Text: fmt.Sprintf("Refused %d times within ten minutes.", counts[who]),
+				Name: who, Text: fmt.Sprintf("Denied %d times within ten minutes.", counts[who]),
 				SinceUnix: first[who] / 1000,
 				Command:   "hizo audit search --decision denied",
 			})

@@ -35,7 +35,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, log: c.Logger, node: c.Node}
 }
 
-// callerView combines the state with one caller's permissions.
+// callerView gives access to the cluster's state, and checks what one caller is allowed to see.
 type callerView struct {
 	*gate.Attempt
 	err error // set if a policy evaluation failed

@@ -24,8 +24,9 @@ func linkHash(text string) ([]byte, error) {
 	return hash[:], nil
 }
 
-// CreateLink creates a one-time link. Callers cannot create one for themselves, because a stolen
-// token would then be enough to enroll a passkey.
+// CreateLink creates a one-time link that lets a user enroll a passkey, bind an SSO account or log
+// in. Callers cannot create a link for themselves, because a stolen token would then be enough to
+// enroll a passkey.
 func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest) (*hizov1.Link, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {
@@ -58,7 +59,7 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 			case req.GetLogin():
 				return nil, gate.Deny("only the links of a development cluster log in")
 			case p == a.Caller.Principal:
-				return nil, gate.Deny("another SecurityEngineer makes your link. If there is none, run `hizo user link %s --by-operators`", p.Name)
+				return nil, gate.Deny("another SecurityEngineer must create your link. If there is none, run `hizo user link %s --by-key-holders`", p.Name)
 			}
 			link.By = a.Caller.Name
 			return account.SignLink(a, link)

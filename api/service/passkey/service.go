@@ -42,8 +42,8 @@ func errWebOnly() error {
 	return apierror.Newf(hizov1.ReasonInvalid, "only the web UI makes this call: open the page in a browser")
 }
 
-// EnrollPasskey adds a passkey. It requires both the user's session and a link, so a stolen cookie
-// is not enough.
+// EnrollPasskey adds a passkey. It requires both the user's session and a one-time link, so a
+// stolen session cookie is not enough.
 func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRequest) (*hizov1.Passkeys, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {
@@ -63,7 +63,7 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 			return nil, errWebOnly()
 		case !ok || link.User != me:
 			return nil, gate.Deny(
-				"this link is used up, has expired, or is for somebody else: ask a SecurityEngineer for a new one")
+				"this link is used up, has expired, or is for another user: ask a SecurityEngineer for a new one")
 		}
 		a.DependOn(fsm.ObjPasskeys(me))
 		var keys []fsm.Passkey
@@ -87,8 +87,9 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 	return loadPasskeys(res, "")
 }
 
-// newPasskey returns the WebAuthn creation challenge or, once the browser has responded, verifies
-// the new credential. The argument stay lists the passkeys that the user keeps.
+// newPasskey verifies and returns the new credential from the browser. If the request has no
+// credential yet, it returns an error that carries the WebAuthn creation challenge. The `stay`
+// argument lists the existing passkeys that the user keeps.
 func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
 	if len(stay) >= fsm.MaxPasskeys {
 		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first",
@@ -116,7 +117,8 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	}, nil
 }
 
-// onOwner returns a call whose subject is the named user, or the caller if the name is empty.
+// onOwner returns a call that authorizes the action on the user who owns the passkeys. An empty
+// owner means the caller.
 func onOwner(action policy.Action, owner string) *gate.Call {
 	return &gate.Call{Prepare: func(a *gate.Attempt) error {
 		p, err := request.ParseUser(cmp.Or(owner, a.Caller.Principal.Name))
@@ -125,7 +127,8 @@ func onOwner(action policy.Action, owner string) *gate.Call {
 	}}
 }
 
-// GetPasskeys returns a user's passkeys. Only a SecurityEngineer can see those of others.
+// GetPasskeys returns a user's passkeys. Only a SecurityEngineer can see the passkeys of other
+// users.
 func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysRequest) (*hizov1.Passkeys, error) {
 	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList,
 		req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
@@ -133,7 +136,7 @@ func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysReques
 	})
 }
 
-// RevokePasskey removes a passkey. Its unused signatures become invalid.
+// RevokePasskey removes a passkey. Any unused signature from that passkey becomes invalid.
 func (s *Service) RevokePasskey(ctx context.Context, req *hizov1.RevokePasskeyRequest) (*hizov1.Passkeys, error) {
 	call := onOwner(policy.PasskeyRevoke, req.GetUser())
 	call.Mutation = req

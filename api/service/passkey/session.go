@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// sessionStep is the minimum extension of a session, because each extension is a log entry.
+// sessionStep is the smallest amount by which a session is extended. Each extension is a Raft log
+// entry, so this minimum limits the number of writes.
 const sessionStep = time.Minute
 
 // Session returns the caller's web session, and optionally extends it. The expiry is replicated, so
@@ -23,8 +24,8 @@ func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hiz
 		if a.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
-		// If the session has expired by this node's clock but not yet by cluster time, let Apply
-		// decide.
+		// If the session looks expired by this node's clock, send the call through the Raft log.
+		// The state machine then uses the cluster's time to decide whether the session has expired.
 		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
 		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires &&
 			next >= expires+sessionStep.Milliseconds() {

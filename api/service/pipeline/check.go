@@ -25,7 +25,7 @@ const (
 	verdictRotating = "rotating"
 	verdictExpires  = "expires"
 	verdictDepends  = "depends"
-	verdictRefused  = "refused"
+	verdictDenied   = "denied"
 )
 
 const expiresSoon = 14 * 24 * time.Hour
@@ -57,10 +57,10 @@ func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (
 		if err := c.checkIDTokens(); err != nil {
 			return nil, err
 		}
-		out, refused := c.out, func(v *checkedVariable) bool { return v.Verdict == verdictRefused }
-		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, refused)
+		out, rejected := c.out, func(v *checkedVariable) bool { return v.Verdict == verdictDenied }
+		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, rejected)
 		var variables, consumers uint32
-		out.Variables, variables = request.MostUrgent(s.limits, out.Variables, refused)
+		out.Variables, variables = request.MostUrgent(s.limits, out.Variables, rejected)
 		out.Consumers, consumers = request.MostUrgent(s.limits, c.consumers(),
 			func(u *hizov1.CheckPipelineResponse_Consumer) bool { return u.Version < u.Current })
 		out.Omitted, out.Warnings = variables+consumers, s.limits.TruncateLines(out.Warnings)
@@ -78,7 +78,7 @@ type pipelineCheck struct {
 	run      *gate.Run
 	expander *grant.FieldExpander
 	runners  []string         // principals that may run the pipeline, including disabled ones
-	requests []policy.Request // one policy request per enabled runner
+	requests []policy.Request // one policy request per enabled principal in runners
 	brokered []name.Reference // secrets used by the pipeline's upstreams
 	decided  map[policy.Resource]*checkedVariable
 	out      *hizov1.CheckPipelineResponse
@@ -107,43 +107,44 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 	}
 	if len(c.runners) == 0 {
 		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf(
-			"nobody runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
+			"no identity runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
 	}
 	c.policies, err = a.Policies()
 	return c, err
 }
 
-// add adds a variable to the response. A policy verdict overrides a less severe one.
+// add adds a variable to the response. If the policies deny or restrict the action, the variable
+// gets the verdict of the policies. A variable that is already denied keeps its verdict.
 func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.Resource) {
 	by, known := c.decided[on]
 	if !known {
 		by = c.decide(action, on)
 		c.decided[on] = by
 	}
-	if by != nil && v.Verdict != verdictRefused {
+	if by != nil && v.Verdict != verdictDenied {
 		v.Verdict, v.Why = by.Verdict, by.Why
 	}
 	c.out.Variables = append(c.out.Variables, v)
 }
 
-// decide returns nil if the policies allow the action for every principal that runs the pipeline,
-// regardless of login method.
+// decide returns the verdict of the policies on an action. It returns nil if they allow the action
+// for every principal that runs the pipeline, regardless of login method.
 func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
-	var refused, forbids, maybe []string
+	var rejected, forbids, maybe []string
 	for _, q := range c.requests {
 		q.Action, q.Resource, q.Granted = action, on, true
 		reach := c.policies.Reach(q)
 		if maybe = append(maybe, reach.MaybeForbids...); !reach.Possible() {
-			refused, forbids = append(refused, q.Principal.String()), append(forbids, reach.Forbids...)
+			rejected, forbids = append(rejected, q.Principal.String()), append(forbids, reach.Forbids...)
 		}
 	}
 	list := func(names []string) string { return request.Truncate(strings.Join(names, ", "), 200) }
 	switch {
-	case len(refused) > 0:
+	case len(rejected) > 0:
 		return &checkedVariable{
-			Verdict: verdictRefused,
+			Verdict: verdictDenied,
 			Why: fmt.Sprintf("the policy %s forbids it to %s: a SecurityEngineer can change that",
-				list(request.PolicyNames(forbids)), list(refused)),
+				list(request.PolicyNames(forbids)), list(rejected)),
 		}
 	case len(maybe) > 0:
 		return &checkedVariable{
@@ -157,7 +158,7 @@ func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checke
 
 func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
 	if v.Reference == "" {
-		return c.checkSealed(v)
+		return c.checkEncrypted(v)
 	}
 	for _, text := range name.References(v.Reference) {
 		check := c.checkSecret
@@ -173,19 +174,19 @@ func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
 	return nil
 }
 
-func (c *pipelineCheck) checkSealed(v fsm.PipelineVariable) error {
+func (c *pipelineCheck) checkEncrypted(v fsm.PipelineVariable) error {
 	p := &c.run.Pipeline
-	out := &checkedVariable{Name: v.Name, Kind: "sealed", Verdict: verdictGets}
-	if len(v.SealedValue) == 0 {
+	out := &checkedVariable{Name: v.Name, Kind: "encrypted", Verdict: verdictGets}
+	if len(v.Encrypted) == 0 {
 		out.Verdict, out.Why = verdictDepends, "the job has to bring the encrypted variable"
-	} else if o, err := grant.OpenSealed(c.Attempt, p, v.Name, string(v.SealedValue)); gate.IsDenial(err) {
-		out.Verdict, out.Why = verdictRefused, strings.TrimPrefix(err.Error(), "variable "+v.Name+": ")
+	} else if o, err := grant.OpenEncrypted(c.Attempt, p, v.Name, string(v.Encrypted)); gate.IsDenial(err) {
+		out.Verdict, out.Why = verdictDenied, strings.TrimPrefix(err.Error(), "variable "+v.Name+": ")
 	} else if err != nil {
 		return err
 	} else {
 		o.Value.Wipe()
-		key, _ := p.Key(o.Sealed.KeyID[:])
-		out.UntilUnix = min(o.Sealed.Expires, cmp.Or(key.Until/1000, o.Sealed.Expires))
+		key, _ := p.Key(o.Encrypted.KeyID[:])
+		out.UntilUnix = min(o.Encrypted.Expires, cmp.Or(key.Until/1000, o.Encrypted.Expires))
 		if out.UntilUnix*1000-c.Now < expiresSoon.Milliseconds() {
 			out.Verdict, out.Why = verdictExpires, "encrypt the value again before it expires"
 		}
@@ -204,8 +205,8 @@ func (c *pipelineCheck) checkLease(variable, text string) error {
 		Why: "a new user for each run, if its server is reachable",
 	}
 	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
-		out.Verdict, out.Why = verdictRefused, fmt.Sprintf(
-			"there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
+		out.Verdict, out.Why = verdictDenied, fmt.Sprintf(
+			"lease role %s not found: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
 	}
 	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
 	return nil
@@ -226,7 +227,7 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 	}
 	state, err := u.State(c.Attempt)
 	if out.Version = state.GetVersion(); err != nil {
-		out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
+		out.Verdict, out.Why = verdictDenied, apierror.From(err).Message
 	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.Stored.Secret); ok &&
 		rotation.Attempt.State != fsm.RotationIdle {
 		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
@@ -253,15 +254,15 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 		return err
 	}
 	ref, on := grant.Reference{Reference: parsed, Variable: variable}, policy.Secret(parsed.Vault, parsed.Path)
-	refuse := func(why string) error {
-		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why},
+	reject := func(why string) error {
+		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictDenied, Why: why},
 			policy.Inject, on)
 		return nil
 	}
 	stored, err := c.OpenDraft(ref.StoredRef())
 	if err != nil {
 		if why, ok := unreadable[apierror.From(err).Reason]; ok {
-			return refuse(why)
+			return reject(why)
 		}
 		return err
 	}
@@ -274,13 +275,15 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	if ref.Field == name.AllFields {
 		var notes hizov1.InjectResponse
 		if refs, err = c.expander.Expand(ref, fields, &notes); err != nil {
-			return refuse(apierror.From(err).Message)
+			return reject(apierror.From(err).Message)
 		}
 		if c.out.Warnings = append(c.out.Warnings, notes.Warnings...); len(refs) == 0 {
-			refs = []grant.Reference{ref} // a policy can still deny the run because of this reference
+			// The wildcard matched no field. Check the wildcard reference itself, because a policy
+			// could still deny it, which would fail the run.
+			refs = []grant.Reference{ref}
 		}
 	} else if _, ok := fields[ref.Field]; !ok {
-		return refuse(fmt.Sprintf("version %d has no field %s: check the spelling, or ask a SecurityEngineer to store it", stored.From.Version, ref.Field))
+		return reject(fmt.Sprintf("version %d has no field %s: check the spelling, or ask a SecurityEngineer to store it", stored.From.Version, ref.Field))
 	}
 	rotation, rotates := c.Store.Rotation(ref.Vault, ref.Path)
 	for _, ref := range refs {
@@ -289,7 +292,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 			Verdict: verdictGets,
 		}
 		if rotates && ref.Version != 0 {
-			out.Why = "the reference names a version, and the secret is rotated: its server may refuse this value"
+			out.Why = "the reference names a version, and the secret is rotated: its server may reject this value"
 		} else if rotates && rotation.Attempt.State != fsm.RotationIdle {
 			out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
 		}
@@ -298,7 +301,8 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	return nil
 }
 
-// consumers returns the registered processes of the pipeline's runners that use one of its secrets.
+// consumers returns the registered consumers that use one of the pipeline's secrets and belong to a
+// principal that runs the pipeline.
 func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
 	seen := map[name.Resource]bool{}
 	for _, ref := range append(grant.SecretReferences(c.run), c.brokered...) {
@@ -330,7 +334,7 @@ func (c *pipelineCheck) checkIDTokens() error {
 	for _, a := range allowed.Audiences {
 		out := &checkedVariable{Name: "--id-token", Kind: "id-token", Source: a.Name, Verdict: verdictGets}
 		if _, _, err := grant.SigningKey(c.Attempt); err != nil {
-			out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
+			out.Verdict, out.Why = verdictDenied, apierror.From(err).Message
 		}
 		c.add(out, policy.Open, policy.Pipeline(p.Vault, p.Name))
 	}

@@ -26,27 +26,29 @@ const (
 
 type checkedRun = hizov1.CheckPipelineResponse_Run
 
-// addRuns reads recent runs and denials from the public parts of the audit records. It covers the
-// pipeline's workloads, and the calls that its users or the caller made as this pipeline.
+// addRuns adds recent runs and denials to the response, using only the unencrypted parts of the
+// audit records. All calls by the pipeline's workloads are included. A user can run several
+// pipelines, so a user's call is included only if its audit record names this pipeline.
 func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease},
 		func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })
 	if err != nil {
 		return err
 	}
-	refused := fsm.AuditQuery{Distinct: true, Where: func(rec fsm.AuditRecord) bool {
+	rejected := fsm.AuditQuery{Distinct: true, Where: func(rec fsm.AuditRecord) bool {
 		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded &&
 			!strings.HasSuffix(rec.Detail, gate.DeniedTogether)
 	}}
-	c.out.Denials, err = c.newestRuns(ctx, refused, func(rec fsm.AuditRecord, run *checkedRun) string {
+	c.out.Denials, err = c.newestRuns(ctx, rejected, func(rec fsm.AuditRecord, run *checkedRun) string {
 		c.explain(rec, run)
 		return run.Asked + run.Why
 	})
 	return err
 }
 
-// newestRuns converts audit records to runs. The describe function may fill in the run, and returns
-// a key. Runs are deduplicated by principal and key.
+// newestRuns returns the newest runs from the audit records that match the query. The describe
+// callback may add details to a run, and returns a deduplication key. Runs with the same principal
+// and key are listed once.
 func (c *pipelineCheck) newestRuns(
 	ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string,
 ) (runs []*checkedRun, _ error) {
@@ -111,7 +113,7 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) +
 			" forbade it: a SecurityEngineer can change that"
 	case !slices.Contains(c.runners, rec.Principal):
-		run.Why, run.Missing = "this person is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
+		run.Why, run.Missing = "this user is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
 	case !has:
 		run.Why, run.Missing = "the pipeline does not have this: check the spelling, or ask a SecurityEngineer to add it", run.Asked
 	default:

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/auditquery"
@@ -15,14 +16,12 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/fsm"
 )
 
-// Reencrypt decrypts sealed values inside the cluster, and encrypts them to the newest key of their
-// pipeline. A PipelineOwner may call it, because it discloses nothing: the variable and the expiry
-// are unchanged, and values that a run could not decrypt are rejected. Each value has its own audit
-// record.
+// Reencrypt re-encrypts variables to the newest key of their pipeline. The plaintext never leaves
+// the cluster, so a PipelineOwner may call it. Each value keeps its variable name and expiry, and
+// gets its own audit record. Values that a pipeline run could not decrypt are rejected.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newReencryption(req)
 	if err != nil {
@@ -40,11 +39,11 @@ func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (
 // reencryption holds the state of one Reencrypt call.
 type reencryption struct {
 	*Service
-	named  name.PipelineName // pipeline in the request; if empty, it is looked up by key id
-	items  []*hizov1.ReencryptRequest_Item
-	sealed []*sealedvalue.Sealed
+	named     name.PipelineName // if empty, the pipeline is looked up by the key id in the first item
+	items     []*hizov1.ReencryptRequest_Item
+	encrypted []*encryptedvar.Variable
 
-	// The following fields are reset in each attempt.
+	// The following fields are reset each time the call is retried.
 	pipeline fsm.Pipeline
 	exists   bool
 	out      []*hizov1.ReencryptResponse_Item
@@ -65,23 +64,23 @@ func (s *Service) newReencryption(req *hizov1.ReencryptRequest) (*reencryption, 
 		if _, err := name.Variable(item.GetVariable()); err != nil {
 			return nil, err
 		}
-		sealed, err := sealedvalue.Parse(item.GetEncrypted())
+		encrypted, err := encryptedvar.Parse(item.GetEncrypted())
 		if err != nil {
 			return nil, apierror.Invalid(item.GetVariable(), "variable %s: %v", item.GetVariable(), err)
 		}
-		re.sealed = append(re.sealed, sealed)
+		re.encrypted = append(re.encrypted, encrypted)
 	}
 	return re, nil
 }
 
-// prepare finds the pipeline. If the request names none, it searches by key id, but only for
-// callers who may see all pipelines.
+// prepare finds the pipeline. If the request does not name a pipeline, prepare searches by key id,
+// but only for callers who may see all pipelines.
 func (re *reencryption) prepare(a *gate.Attempt) error {
 	where := re.named
 	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) ||
 		slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
 		for _, p := range a.Store.Pipelines("", "", math.MaxInt) {
-			if _, ok := p.Key(re.sealed[0].KeyID[:]); ok {
+			if _, ok := p.Key(re.encrypted[0].KeyID[:]); ok {
 				where = name.PipelineName{Vault: p.Vault, Name: p.Name}
 				break
 			}
@@ -97,8 +96,8 @@ func (re *reencryption) prepare(a *gate.Attempt) error {
 	a.Subjects = nil
 	for _, item := range re.items {
 		digest := sha256.Sum256([]byte(item.GetEncrypted()))
-		t := request.OnPipeline(policy.PipelineReseal, where,
-			"variable "+item.GetVariable()+" "+auditquery.SealedValueID(digest[:]))
+		t := request.OnPipeline(policy.PipelineReencrypt, where,
+			"variable "+item.GetVariable()+" "+auditquery.EncryptedVariableID(digest[:]))
 		if !re.exists {
 			t.Resource, t.Name = policy.System(), ""
 			if re.named != (name.PipelineName{}) {
@@ -117,7 +116,7 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 		return nil, request.PipelineNotFound(re.named)
 	case !re.exists:
 		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: encrypt the value again",
-			re.sealed[0].KeyID)
+			re.encrypted[0].KeyID)
 	}
 	current := &p.Keys[len(p.Keys)-1]
 	pair, err := grant.PipelineKey(a.View, p, current)
@@ -127,17 +126,17 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 	re.out = nil
 	body := &fsm.Injection{Vault: p.Vault, Pipeline: p.Name}
 	for i, item := range re.items {
-		o, err := grant.OpenSealed(a, p, item.GetVariable(), item.GetEncrypted())
+		o, err := grant.OpenEncrypted(a, p, item.GetVariable(), item.GetEncrypted())
 		if err != nil {
 			return nil, gate.ForSubject(err, i)
 		}
 		out := &hizov1.ReencryptResponse_Item{
 			Encrypted: item.GetEncrypted(), Unchanged: !o.Old, Pipeline: p.Vault + "/" + p.Name,
-			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.sealed[i].Expires,
+			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.encrypted[i].Expires,
 		}
 		if o.Old {
-			again, err := sealedvalue.New(pair.Public(), grant.SealContext(a.View, p, item.GetVariable()),
-				re.sealed[i].Expires, o.Value)
+			again, err := encryptedvar.New(pair.Public(), grant.EncryptionContext(a.View, p, item.GetVariable()),
+				re.encrypted[i].Expires, o.Value)
 			if err != nil {
 				o.Value.Wipe()
 				return nil, err
@@ -146,12 +145,12 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 		}
 		o.Value.Wipe()
 		re.out = append(re.out, out)
-		body.SealedValues = append(body.SealedValues, o.Digest)
+		body.EncryptedVariables = append(body.EncryptedVariables, o.Digest)
 	}
 	return body, nil
 }
 
-// RevokeEncryptedVariable revokes one sealed value, so that it can no longer be decrypted.
+// RevokeEncryptedVariable revokes one encrypted variable, so that it can no longer be decrypted.
 func (s *Service) RevokeEncryptedVariable(
 	ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest,
 ) (*hizov1.RevokeEncryptedVariableResponse, error) {
@@ -164,20 +163,22 @@ func (s *Service) RevokeEncryptedVariable(
 	case (req.GetEncrypted() == "") == (len(digest) == 0):
 		return nil, apierror.Invalid("encrypted", "give the encrypted variable or its digest")
 	case req.GetEncrypted() != "":
-		sealed, err := sealedvalue.Parse(req.GetEncrypted())
+		encrypted, err := encryptedvar.Parse(req.GetEncrypted())
 		if err != nil {
 			return nil, apierror.Invalid("encrypted", "%v", err)
 		}
-		sum := sealed.Digest()
-		digest, expires = sum[:], sealed.Expires
+		sum := encrypted.Digest()
+		digest, expires = sum[:], encrypted.Expires
 	case len(digest) != sha256.Size:
 		return nil, apierror.Invalid("digest",
 			"a digest is the SHA-256 of the encrypted variable's text: 64 hex digits")
 	}
 	_, err = s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
-		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineRevokeSeal, p, auditquery.SealedValueID(digest))},
-		Object:   "revocation of " + auditquery.SealedValueID(digest) + " in pipeline " + p.String(),
+		Subjects: []gate.Subject{
+			request.OnPipeline(policy.PipelineRevokeEncrypted, p, auditquery.EncryptedVariableID(digest)),
+		},
+		Object: "revocation of " + auditquery.EncryptedVariableID(digest) + " in pipeline " + p.String(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			if expires != 0 && expires*1000 <= a.Now {
 				return nil, apierror.Newf(hizov1.ReasonExpired,
@@ -187,7 +188,7 @@ func (s *Service) RevokeEncryptedVariable(
 			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
 				return nil, request.PipelineNotFound(p)
 			}
-			body := fsm.SealedValueRevocation{
+			body := fsm.EncryptedVariableRevocation{
 				Vault: p.Vault, Pipeline: p.Name, Digest: digest, By: a.Caller.Name, Expires: expires * 1000,
 			}
 			var err error

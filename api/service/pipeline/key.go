@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
 )
@@ -27,12 +27,12 @@ func newPipelineKey(a *gate.Attempt, p name.PipelineName) (fsm.PipelineKey, erro
 	if err != nil {
 		return k, err
 	}
-	id := sealedvalue.KeyID(pair.Public())
+	id := encryptedvar.KeyID(pair.Public())
 	k.ID = id[:]
 	return k, nil
 }
 
-// GetPipelineKey returns the public key file that clients encrypt variables to.
+// GetPipelineKey returns the pipeline's public key file, which clients use to encrypt variables.
 func (s *Service) GetPipelineKey(
 	ctx context.Context, req *hizov1.GetPipelineKeyRequest,
 ) (*hizov1.PipelineKeyResponse, error) {
@@ -61,7 +61,7 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 	if err != nil {
 		return nil, err
 	}
-	k := sealedvalue.Key{
+	k := encryptedvar.Key{
 		Cluster: res.Cluster.ID, Vault: p.Vault, Pipeline: p.Name,
 		Created: time.UnixMilli(current.Created).UTC().Truncate(time.Second), Public: pair.Public(),
 	}
@@ -76,8 +76,8 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 	return out, nil
 }
 
-// RotatePipelineKey generates a new key. Older keys expire after keep_seconds, unless they expire
-// earlier anyway. Values stored in the pipeline are re-encrypted to the new key immediately.
+// RotatePipelineKey generates a new key. Older keys expire after keep_seconds at the latest. Values
+// stored in the pipeline are re-encrypted to the new key immediately.
 func (s *Service) RotatePipelineKey(
 	ctx context.Context, req *hizov1.RotatePipelineKeyRequest,
 ) (*hizov1.PipelineKeyResponse, error) {
@@ -85,9 +85,9 @@ func (s *Service) RotatePipelineKey(
 	if err != nil {
 		return nil, err
 	}
-	if keep := req.GetKeepSeconds(); keep < 0 || keep > int64(sealedvalue.MaxLifetime/time.Second) {
+	if keep := req.GetKeepSeconds(); keep < 0 || keep > int64(encryptedvar.MaxLifetime/time.Second) {
 		return nil, apierror.Invalid("keep_seconds", "older keys are kept for 0 to %d days",
-			int(sealedvalue.MaxLifetime/(24*time.Hour)))
+			int(encryptedvar.MaxLifetime/(24*time.Hour)))
 	}
 	keep := time.Duration(req.GetKeepSeconds()) * time.Second
 	res, err := s.updatePipeline(ctx, pipelineChange{
@@ -102,8 +102,8 @@ func (s *Service) RotatePipelineKey(
 			if err != nil {
 				return err
 			}
-			// Re-encrypt before setting the expiry of the old keys, because they may expire
-			// immediately.
+			// Re-encrypt first. The old keys are needed to decrypt the values, and the expiry set
+			// below may invalidate those keys immediately.
 			if err := s.reencryptStored(a, next, &key); err != nil {
 				return err
 			}
@@ -132,8 +132,8 @@ func (s *Service) RotatePipelineKey(
 	return s.keyFile(res, p)
 }
 
-// reencryptStored re-encrypts the values stored in a pipeline to a new key. It skips values that a
-// run could no longer decrypt.
+// reencryptStored re-encrypts the values stored in a pipeline to a new key. It skips values that
+// the pipeline can no longer decrypt.
 func (s *Service) reencryptStored(a *gate.Attempt, p *fsm.Pipeline, key *fsm.PipelineKey) error {
 	pair, err := grant.PipelineKey(a.View, p, key)
 	if err != nil {
@@ -141,22 +141,23 @@ func (s *Service) reencryptStored(a *gate.Attempt, p *fsm.Pipeline, key *fsm.Pip
 	}
 	for i := range p.Variables {
 		v := &p.Variables[i]
-		if len(v.SealedValue) == 0 {
+		if len(v.Encrypted) == 0 {
 			continue
 		}
-		o, err := grant.OpenSealed(a, p, v.Name, string(v.SealedValue))
+		o, err := grant.OpenEncrypted(a, p, v.Name, string(v.Encrypted))
 		if err != nil {
 			if gate.IsDenial(err) {
 				continue
 			}
 			return err
 		}
-		again, err := sealedvalue.New(pair.Public(), grant.SealContext(a.View, p, v.Name), o.Sealed.Expires, o.Value)
+		again, err := encryptedvar.New(pair.Public(), grant.EncryptionContext(a.View, p, v.Name),
+			o.Encrypted.Expires, o.Value)
 		o.Value.Wipe()
 		if err != nil {
 			return err
 		}
-		v.SealedValue = []byte(again.Text())
+		v.Encrypted = []byte(again.Text())
 	}
 	return nil
 }

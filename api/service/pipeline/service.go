@@ -48,8 +48,8 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, ca: c.CA}
 }
 
-// CreatePipeline creates a pipeline with its own key. Assigning identities also requires the
-// pipeline.grant permission.
+// CreatePipeline creates a pipeline with its own key. If the request names workloads that run the
+// pipeline, the caller also needs the pipeline.grant permission.
 func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipelineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -86,8 +86,8 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	return loadPipeline(res, p)
 }
 
-// checkRunnable rejects identities that cannot run the pipeline. Apply would reject them too, but
-// without an explanation.
+// checkRunnable rejects workloads that cannot run the pipeline. The state machine would reject them
+// too, but without an explanation.
 func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	for _, id := range add {
 		a.DependOn(fsm.ObjRunner(id))
@@ -98,7 +98,7 @@ func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 		}
 		w := strings.TrimPrefix(id, "workload/")
 		if _, ok := a.Store.Workload(w); !ok {
-			return apierror.NotFound("there is no workload %s: create it with `hizo workload create %s`", w, w)
+			return apierror.NotFound("workload %s not found: create it with `hizo workload create %s`", w, w)
 		}
 	}
 	return nil
@@ -141,13 +141,14 @@ func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject 
 type pipelineChange struct {
 	request proto.Message
 	name    name.PipelineName
-	// returns the subjects to authorize; p is empty if the pipeline does not exist
+	// subjects returns the actions and resources to authorize. If the pipeline does not exist, p
+	// points to the zero value.
 	subjects func(p *fsm.Pipeline) ([]gate.Subject, error)
 	edit     func(a *gate.Attempt, p *fsm.Pipeline) error // modifies p, a copy of the stored pipeline
 }
 
-// updatePipeline replaces a pipeline with an edited copy. The original is in the read set, so no
-// concurrent change is lost.
+// updatePipeline replaces a pipeline with an edited copy. If the stored pipeline changes
+// concurrently, the update is retried, so that the other change is not overwritten.
 func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.Result, error) {
 	var have fsm.Pipeline
 	var exists bool
@@ -177,7 +178,7 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 	})
 }
 
-// SetIdentities sets the workloads that run a pipeline.
+// SetIdentities adds and removes the workloads that run a pipeline.
 func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -218,8 +219,8 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	return loadPipeline(res, p)
 }
 
-// SetOffline sets how long a run's machine may cache values. Cached values cannot be revoked, so it
-// requires the pipeline.grant permission.
+// SetOffline sets how long the machine that runs a pipeline may cache its values. The call requires
+// the pipeline.grant permission, because cached values cannot be revoked.
 func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -280,7 +281,7 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 	}, func(res *gate.Result) (*hizov1.Pipeline, error) {
 		out, err := loadPipeline(res, p)
 		if err == nil {
-			out.RevokedVariables = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
+			out.RevokedVariables = uint32(len(res.Store.EncryptedVariableRevocations(p.Vault, p.Name)))
 		}
 		return out, err
 	})
@@ -336,7 +337,7 @@ func loadPipeline(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, erro
 	}
 	for _, v := range p.Variables {
 		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
-			Name: grant.DisplayName(v.Name), Reference: v.Reference, Encrypted: string(v.SealedValue),
+			Name: grant.DisplayName(v.Name), Reference: v.Reference, Encrypted: string(v.Encrypted),
 		})
 	}
 	allowed, _ := res.Store.IDAudiences(n.Vault, n.Name)

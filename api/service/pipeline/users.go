@@ -50,8 +50,8 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 			}
 			body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
 			for _, u := range users {
-				// Reject a mistyped name on removal too, or it would look as if the grant had been
-				// revoked.
+				// Reject an unknown user on removal too. Otherwise a typo would look like a
+				// successful revocation.
 				if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
 					return nil, apierror.NotFound(
 						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)

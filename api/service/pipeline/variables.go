@@ -11,20 +11,20 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetVariables sets and removes variables of a pipeline. Adding a variable name requires the
-// pipeline.grant permission, because many environment variables make an interpreter or tool run
-// other code, and no denylist is complete. Setting, replacing or removing a secret reference
-// requires that permission too.
+// SetVariables sets and removes variables of a pipeline. Adding a new variable name requires the
+// pipeline.grant permission. Many environment variables can make an interpreter or tool run
+// arbitrary code, and no denylist covers them all. Setting, replacing or removing a secret
+// reference also requires pipeline.grant.
 func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -90,19 +90,19 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			}
 			continue
 		}
-		// A reserved variable cannot be a sealed value, because a PipelineOwner or the job's
-		// configuration would then control it.
+		// A reserved name may be set only to a reference. An encrypted value is not allowed,
+		// because a PipelineOwner or the job's configuration could then choose the value.
 		if err := allow(n, req.GetAllowReserved() && v.GetReference() != ""); err != nil {
 			return err
 		}
 		if v.GetReference() != "" && v.GetEncrypted() != "" {
-			return apierror.Invalid(n, "the variable %s is a reference or sealed, not both", n)
+			return apierror.Invalid(n, "the variable %s is a reference or encrypted, not both", n)
 		}
 		if err := checkReference(n, v.GetReference()); err != nil {
 			return err
 		}
 		if v.GetEncrypted() != "" {
-			if _, err := sealedvalue.Parse(v.GetEncrypted()); err != nil {
+			if _, err := encryptedvar.Parse(v.GetEncrypted()); err != nil {
 				return apierror.Invalid(n, "variable %s: %v", n, err)
 			}
 		}
@@ -110,7 +110,8 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 	return nil
 }
 
-// checkReference accepts the kinds of references that a run can receive, in canonical form.
+// checkReference validates the reference that a variable is set to. The text must be empty, or a
+// valid reference in canonical form.
 func checkReference(variable, text string) error {
 	if text == "" {
 		return nil
@@ -136,19 +137,19 @@ func checkReference(variable, text string) error {
 		return err
 	}
 	if ref.Version > math.MaxUint32 {
-		return apierror.Invalid(variable, "%s: there is no such version", text)
+		return apierror.Invalid(variable, "%s: version not found", text)
 	}
 	return nil
 }
 
-// variableSubjects returns one subject per variable, with the action pipeline.set or
-// pipeline.grant.
+// variableSubjects returns the permission to check for each variable in the request: either
+// pipeline.set or pipeline.grant.
 func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVariablesRequest) []gate.Subject {
 	var out []gate.Subject
 	for _, v := range req.GetSet() {
-		t, is := request.OnPipeline(policy.PipelineSet, p, ""), "is sealed and comes with the job"
+		t, is := request.OnPipeline(policy.PipelineSet, p, ""), "is encrypted and comes with the job"
 		if v.GetEncrypted() != "" {
-			is = "is sealed"
+			is = "is encrypted"
 		}
 		old, exists := have.Variable(v.GetName())
 		switch {
@@ -160,10 +161,12 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 			if v.GetReference() != "" {
 				is = "is " + v.GetReference()
 			}
-		case have.Name == "": // no such pipeline; callers with pipeline.set get NOT_FOUND
+		// The pipeline does not exist. Require only pipeline.set, so that a caller with that
+		// permission gets NOT_FOUND instead of a denial.
+		case have.Name == "":
 		case !exists:
 			t.Action = policy.PipelineGrant
-			t.Hint = fmt.Sprintf("only the role SecurityEngineer adds a variable: ask for `hizo pipeline env set %s %s=sealed`, then set its value", p, v.GetName())
+			t.Hint = fmt.Sprintf("only the role SecurityEngineer adds a variable: ask for `hizo pipeline env set %s %s=encrypted`, then set its value", p, v.GetName())
 		}
 		t.Detail = "variable " + grant.DisplayName(v.GetName()) + " " + is
 		out = append(out, t)
@@ -178,8 +181,8 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 	return out
 }
 
-// setVariables applies the request to the updated pipeline, next. It decrypts each new sealed value
-// as a run would, so that mistakes are reported immediately.
+// setVariables applies the request to the `next` pipeline. It test-decrypts each new encrypted
+// variable, so that mistakes are reported now instead of when the pipeline runs.
 func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {
@@ -187,11 +190,11 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 				grant.DisplayName(n))
 		}
 	}
-	for i, v := range req.GetSet() { // i is also the index of the subject
+	for i, v := range req.GetSet() { // i is also the variable's index in the result of variableSubjects
 		if v.GetEncrypted() == "" {
 			continue
 		}
-		o, err := grant.OpenSealed(attempt, next, v.GetName(), v.GetEncrypted())
+		o, err := grant.OpenEncrypted(attempt, next, v.GetName(), v.GetEncrypted())
 		if err != nil {
 			return gate.ForSubject(err, i)
 		}
@@ -201,14 +204,14 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 		return slices.Contains(req.GetUnset(), old.Name) ||
 			slices.ContainsFunc(req.GetSet(), func(v *hizov1.PipelineVariable) bool { return v.GetName() == old.Name })
 	})
-	sealed := 0
+	encrypted := 0
 	for _, v := range req.GetSet() {
 		next.Variables = append(next.Variables, fsm.PipelineVariable{
-			Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetEncrypted()),
+			Name: v.GetName(), Reference: v.GetReference(), Encrypted: []byte(v.GetEncrypted()),
 		})
 	}
 	for _, v := range next.Variables {
-		sealed += len(v.SealedValue)
+		encrypted += len(v.Encrypted)
 	}
 	switch {
 	case len(next.Variables) > fsm.MaxPipelineVariables:
@@ -217,9 +220,9 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 	case len(grant.References(next)) > fsm.MaxPipelineVariables:
 		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all",
 			fsm.MaxPipelineVariables)
-	case sealed > fsm.MaxPipelineSealed:
+	case encrypted > fsm.MaxPipelineEncrypted:
 		return apierror.Invalid("set",
-			"a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
+			"a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=encrypted), or use references", fsm.MaxPipelineEncrypted)
 	}
 	slices.SortFunc(next.Variables, func(a, b fsm.PipelineVariable) int { return strings.Compare(a.Name, b.Name) })
 	return nil

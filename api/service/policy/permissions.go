@@ -46,7 +46,9 @@ func (s *Service) GetPermissions(
 						item.Actions = append(item.Actions, string(t.Action))
 					}
 				}
-				if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // custom policies can permit only versions and inject on a secret
+				// A caller without permissions on the vault may still have permissions on some of
+				// its secrets. Custom policies can grant only the two actions checked here.
+				if len(item.Actions) == 0 && !strings.Contains(resource, "/") {
 					item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) ||
 						s.gate.AllowsSomeSecret(a, policy.Inject, resource)
 				}
@@ -60,8 +62,9 @@ func (s *Service) GetPermissions(
 	return out, nil
 }
 
-// subjectsOn returns the subjects to check for VAULT or VAULT/PATH. To check inject on a vault, it
-// uses the run's first reference into that vault.
+// subjectsOn returns the permissions to check for a resource, which is VAULT or VAULT/PATH. For a
+// vault, these are policy.List on the vault, and policy.Inject on the first of its secrets that the
+// caller's pipeline references.
 func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
 	actions := []policy.Action{
 		policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy,

@@ -68,8 +68,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 			if err := valid(); err != nil {
 				return nil, err
 			}
-			// The policies are in every read set, so a concurrent change to another one causes a
-			// retry.
+			// Check that the new policy compiles together with the stored ones. If another policy
+			// changes concurrently, the call is retried and this check runs again.
 			sources := append(policiesExcept(a.Store, req.GetName()),
 				policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
@@ -89,8 +89,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	}, nil
 }
 
-// policiesAfter lists all policies. The cursors of shipped ones start with a space, so they sort
-// first.
+// policiesAfter yields the policies that follow the given cursor. The cursors of shipped (built-in)
+// policies start with a space, so that they sort first.
 func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Policy] {
 	return func(yield func(string, *hizov1.Policy) bool) {
 		for cursor, p := range request.SortedAfter(policy.Shipped(), after, func(p policy.Source) string {
@@ -108,7 +108,8 @@ func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Pol
 	}
 }
 
-// ListPolicies lists the shipped policies, then the others by name.
+// ListPolicies lists the shipped (built-in) policies, followed by the custom policies in name
+// order.
 func (s *Service) ListPolicies(
 	ctx context.Context, req *hizov1.ListPoliciesRequest,
 ) (*hizov1.ListPoliciesResponse, error) {
@@ -179,7 +180,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	t := gate.OnIdentity(policy.PolicyExplain, p)
 	t.Detail = req.GetAction() + " " + req.GetResource()
 	var e gate.Explanation
-	var looks bool // whether this call decrypts the secret to check that the field exists
+	var looks bool // whether this call decrypts the secret to check that the requested field exists
 	res, err := s.gate.Do(ctx,
 		&gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
 			if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
@@ -215,7 +216,8 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	}, nil
 }
 
-// checkFieldExists returns an error unless the released version has the reference's field.
+// checkFieldExists decrypts the secret version in res, and returns an error if it lacks the field
+// that ref names.
 func checkFieldExists(res *gate.Result, ref name.Reference) error {
 	data, err := res.Released(1)
 	if err != nil {
@@ -232,8 +234,8 @@ func checkFieldExists(res *gate.Result, ref name.Reference) error {
 	return nil
 }
 
-// parseSubject parses the target of an explanation: a resource, a field (VAULT/PATH#FIELD), or a
-// reference.
+// parseSubject parses the target of an Explain request: a resource, a field (VAULT/PATH#FIELD), or
+// a reference.
 func parseSubject(action policy.Action, text string) (t gate.Subject, err error) {
 	t = gate.Subject{Action: action, Name: text}
 	switch field := strings.Contains(text, "#"); {
@@ -243,7 +245,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 			return t, err
 		}
 		if t.Name = ref.Upstream.String(); action == policy.Inject {
-			t.Action = policy.Connect // the action that a real run would need
+			t.Action = policy.Connect // using an upstream requires policy.Connect instead
 		}
 	case name.IsLeaseReference(text) || field && action == policy.Lease:
 		ref, err := name.ParseLeaseReference(name.LeaseScheme + strings.TrimPrefix(text, name.LeaseScheme))
@@ -251,7 +253,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 			return t, err
 		}
 		if t.Name = ref.LeaseRole.String(); action == policy.Inject {
-			t.Action = policy.Lease // the action that a real run would need
+			t.Action = policy.Lease // using a lease role requires policy.Lease instead
 		}
 	case name.IsReference(text) || field:
 		ref, err := name.ParseGrant(name.Scheme + strings.TrimPrefix(text, name.Scheme))
@@ -259,7 +261,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 			return t, err
 		}
 		if ref.Version > math.MaxUint32 {
-			return t, apierror.Invalid("resource", "%s: there is no such version", ref)
+			return t, apierror.Invalid("resource", "%s: version not found", ref)
 		}
 		if t.Name = ref.Resource.String(); action == policy.Inject {
 			t.Ref = &ref
@@ -276,11 +278,11 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 	return t, err
 }
 
-// parseResource parses the resource of an explanation: "VAULT/PATH", "VAULT", "user/NAME", …, or ""
-// for the cluster. The action determines the expected form.
+// parseResource parses the resource of an Explain request, such as "VAULT/PATH", "VAULT",
+// "user/NAME", or "" for the cluster. The action determines the expected form.
 func parseResource(action policy.Action, text string) (policy.Resource, error) {
 	if !policy.IsAction(action) {
-		return policy.Resource{}, apierror.Invalid("action", "there is no such action: see docs/policies.md")
+		return policy.Resource{}, apierror.Invalid("action", "unknown action: see docs/policies.md")
 	}
 	if len(text) > name.MaxVault+1+name.MaxPath {
 		return policy.Resource{}, apierror.Invalid("resource", "no resource has so long a name")
@@ -297,7 +299,7 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 		return policy.Secret(r.Vault, r.Path), err
 	case policy.Open, policy.PipelineCreate, policy.PipelineShow, policy.PipelineGrant, policy.PipelineSet,
 		policy.PipelineDelete,
-		policy.PipelineKey, policy.PipelineRotateKey, policy.PipelineRevokeSeal, policy.PipelineReseal:
+		policy.PipelineKey, policy.PipelineRotateKey, policy.PipelineRevokeEncrypted, policy.PipelineReencrypt:
 		p, err := name.ParsePipeline(text)
 		return policy.Pipeline(p.Vault, p.Name), err
 	case policy.Lease, policy.LeaseRolePut, policy.LeaseRoleList, policy.LeaseRoleDelete:
@@ -308,7 +310,7 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 		return policy.Upstream(u.Vault, u.Name), err
 	case policy.RoleGrant, policy.RoleRevoke:
 		if !policy.IsRole(text) {
-			return policy.Resource{}, apierror.Invalid("resource", "there is no such role; the roles are %s",
+			return policy.Resource{}, apierror.Invalid("resource", "unknown role; the roles are %s",
 				strings.Join(policy.Roles(), ", "))
 		}
 		return policy.Role(text), nil

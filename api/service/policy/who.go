@@ -20,11 +20,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// unnamedDraft is the name given to a draft policy that replaces no stored policy.
+// unnamedDraft is the default name of a draft policy, used if the request does not name the draft.
 const unnamedDraft = "draft"
 
-// Who lists the principals that can access a secret's value. It requires the policy.explain
-// permission for other principals.
+// Who lists the principals that can access a secret's value. It requires the cluster-wide
+// policy.explain permission.
 func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.WhoCanResponse, error) {
 	resource, field, _ := strings.Cut(strings.TrimPrefix(req.GetResource(), name.Scheme), "#")
 	of, err := name.ParseResource(resource)
@@ -84,11 +84,11 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 	})
 }
 
-// checkSpelling rejects a mistyped secret or field, for which the response would be misleadingly
-// short.
+// checkSpelling returns an error if the secret or field does not exist. Without this check, a typo
+// would produce a misleadingly short list of principals.
 func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	if _, ok := a.Store.Secret(of.Vault, of.Path); !ok {
-		return apierror.NotFound("there is no secret %s: check its spelling", of)
+		return apierror.NotFound("secret %s not found: check its spelling", of)
 	}
 	if field == "" {
 		return nil
@@ -107,8 +107,8 @@ func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	return nil
 }
 
-// compileDraft compiles the stored policies together with the request's draft policy, and also
-// returns the draft's name. The set is nil if the request has no draft.
+// compileDraft compiles the stored policies together with the request's draft policy. It returns
+// the compiled set and the draft's name. The set is nil if the request has no draft.
 func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, string, error) {
 	n, text := req.GetDraftName(), req.GetDraftText()
 	if n == "" && text == "" {
@@ -131,7 +131,7 @@ func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, str
 		}
 		sources = append(sources, policy.Source{Name: n, Text: text})
 	} else if !exists(n) {
-		return nil, "", apierror.NotFound("there is no policy %s to leave out: `hizo policy list` names them", n)
+		return nil, "", apierror.NotFound("policy %s not found: `hizo policy list` shows the names", n)
 	}
 	set, err := policy.Compile(sources)
 	return set, n, err
@@ -157,11 +157,12 @@ func allPrincipals(store *fsm.Store) (principals []string) {
 	return principals
 }
 
-// accessRoute is one way in which a run gets a secret: by injection, or through one upstream.
+// accessRoute is one way in which a pipeline run can use a secret: by having the value injected, or
+// by connecting to an upstream that uses the secret.
 type accessRoute struct {
 	action     policy.Action
 	resource   policy.Resource
-	references []string // references that a policy would grant; empty means all
+	references []string // reported if a policy grants this route; empty means any reference
 	grants     map[string][]*hizov1.AccessPath
 }
 
@@ -184,8 +185,9 @@ func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
 	return routes
 }
 
-// pipelinePaths returns the access paths through pipelines that have a matching reference, keyed by
-// principal. All principals that run a pipeline share one AccessPath value.
+// pipelinePaths finds the pipelines that have a reference for which matches returns true. It
+// returns one AccessPath per pipeline, listed under each principal that runs the pipeline. These
+// principals share the same pointer.
 func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
@@ -212,8 +214,8 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 	return paths
 }
 
-// pathsOf returns the access paths of one principal for the request's action, or for all actions if
-// it has none.
+// pathsOf returns the ways in which q.Principal can access a secret. If q.Action is set, it
+// considers only that action.
 func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*hizov1.AccessPath) {
 	asked := q.Action
 	reach := func(action policy.Action, granted bool) (policy.Reach, bool) {
@@ -253,8 +255,8 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 	return paths
 }
 
-// comparePaths merges one principal's access paths with and without a draft policy, and marks the
-// differences.
+// comparePaths merges two lists of a principal's access paths: before and after a draft policy is
+// applied. It marks the paths that the draft adds or removes.
 func comparePaths(before, after []*hizov1.AccessPath, draft string) []*hizov1.AccessPath {
 	gained, lost := "added", "removed"
 	if len(before) == 0 || len(after) == 0 {

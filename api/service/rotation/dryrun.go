@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// DryRun checks a rotation without changing anything. It sends credentials to the server, so it
-// requires the rotation.run permission.
+// DryRun checks a rotation without changing anything. It sends credentials to the target server, so
+// it requires the same permission as a real rotation (rotation.run).
 func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.DryRunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {

@@ -44,8 +44,8 @@ func (s *Service) Follow(
 		if now.Rotation, err = s.loadRotation(ctx, res, req.Vault, req.Path); err != nil {
 			return err
 		}
-		// read the history after the state, so that it includes every attempt that the state shows
-		// as finished
+		// Read the history after the state, so that the history includes every attempt that the
+		// state shows as finished.
 		now.History = rotationHistory(res.Store, req)
 		consumers, next := res.Store.VaultConsumers(req.Vault, req.Path+"\x00", "", s.limits.ListPage)
 		a, err := s.gate.Recheck(ctx, res, call)

@@ -7,12 +7,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// addRecipients adds the principals that received the secret's value but are not registered
-// consumers. It omits those whose declared usage period has passed.
+// addRecipients adds to the response the principals that received the secret's value but are not
+// registered consumers. A principal can declare how long it will use the value, and is omitted once
+// that time has passed.
 func addRecipients(out *hizov1.Rotation, store *fsm.Store, r *fsm.Rotation) {
 	given, now := store.Recipients(r.Vault, r.Path), store.Time()
 	if r.Attempt.State != fsm.RotationIdle && r.Attempt.Promoted == 0 {
-		given = fsm.Recipients{Old: given.Current} // the attempt is about to replace the current value
+		// the current value is about to be replaced, so count it as old
+		given = fsm.Recipients{Old: given.Current}
 	}
 	out.RecipientsSinceUnix = max(given.Old.Since, given.Current.Since) / 1000
 	for i, e := range slices.Concat(given.Old.Entries, given.Current.Entries) {

@@ -1,5 +1,5 @@
 // Package rotation implements RotationService, which configures, starts, pauses, dry-runs and
-// follows the rotation of secrets. The leader carries rotations out in cluster/rotate.
+// follows the rotation of secrets. Package cluster/rotate performs the rotations on the leader.
 package rotation
 
 import (
@@ -32,7 +32,7 @@ import (
 type Engine interface {
 	// Check validates the options of a rotation target.
 	Check(kind string, options map[string]string) error
-	// Complete adds the target's defaults to the options of a rotation that is being set.
+	// Complete returns the options of r, with the target's defaults filled in.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
 	// DryRun checks a rotation without changing anything.
 	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
@@ -51,9 +51,9 @@ type Config struct {
 type Service struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate    *gate.Gate
-	node    cluster.Leader // passed to the engine, which audits the secrets that it reads
+	node    cluster.Leader // used by the engine to write audit records for the secrets that it reads
 	limits  *request.Limits
-	engine  Engine          // nil if this node has no targets configured
+	engine  Engine          // nil if this node has no rotation targets configured
 	ctx     context.Context // canceled when the server shuts down
 	follows request.Semaphore
 }
@@ -74,7 +74,7 @@ func New(c Config) *Service {
 const (
 	defaultDeadline = 24 * time.Hour
 	maxGrace        = 90 * 24 * time.Hour
-	maxPollWait     = 3 * time.Second // shorter than the client's per-attempt timeout
+	maxPollWait     = 3 * time.Second // must be shorter than the client's request timeout
 	maxTargetKind   = 64              // maximum length of the target name in an audit record, in bytes
 )
 
@@ -85,7 +85,8 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 		return nil, err
 	}
 	t.Detail = "target " + request.Truncate(req.GetTarget(), maxTargetKind)
-	// Check the options after authorization: the error messages describe this node's configuration.
+	// Check the options only after authorization, because the error messages reveal this node's
+	// configuration.
 	checked := sync.OnceValues(func() (*parsedRotation, error) { return s.parseRotation(ctx, req) })
 	subjects := []gate.Subject{t}
 	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
@@ -106,7 +107,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 		Subjects: subjects, Mutation: req,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			if _, ok := a.Store.Vault(req.GetVault()); !ok {
-				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`",
+				return nil, apierror.NotFound("vault %s not found: create it with `hizo vault create`",
 					req.GetVault())
 			}
 			if err := grant.CheckRevealable(a, req.GetTarget(), subjects...); err != nil {
@@ -138,9 +139,9 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// checkActiveAttempt rejects settings that would corrupt a rotation attempt in progress. With a
-// different target, the attempt could finish without updating the server. With a different mode or
-// field, it would roll back the wrong password.
+// checkActiveAttempt rejects settings that would corrupt a rotation attempt in progress. If the
+// target changed, the attempt could finish without setting the new password on the target server.
+// If the mode or a field name changed, a rollback would restore the wrong password.
 func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	meaning := func(r *fsm.Rotation) [5]any {
 		o := r.Options.Map()
@@ -149,11 +150,12 @@ func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	// not in the read set by default, or every rotation step would force a retry
+	// DependOn makes this call retry if the rotation changes before the commit. Each step of a
+	// running rotation is such a change, so DependOn is called only when the settings above differ.
 	a.DependOn(fsm.ObjRotation(next.Vault, next.Path))
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
 		return apierror.Invalid("options",
-			"rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
+			"rotation %d is in progress, so the target, the mode and the fields can't change until it has finished: "+
 				"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
 	}
 	return nil
@@ -165,9 +167,9 @@ type parsedRotation struct {
 	schedule *schedule.Schedule
 }
 
-// checkTotalSize rejects a new or larger rotation if all rotations together would exceed
-// Limits.Rotations. Concurrent calls do not see each other, so each can exceed the limit by its own
-// size.
+// checkTotalSize rejects a new or larger rotation if the total size of all rotations would exceed
+// Limits.Rotations. The limit is approximate: concurrent calls do not count each other's rotations,
+// so together they can exceed it.
 func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
 	size := rotationSize(r)
 	if old, ok := store.Rotation(r.Vault, r.Path); ok {
@@ -211,7 +213,7 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		return fail(apierror.Invalid("deadline", "a deadline is at most %v", maxGrace))
 	case deadline != 0 && !req.GetWaitForConsumers():
 		return fail(apierror.Invalid("deadline",
-			"a deadline needs --wait-for-consumers: without it, the old value ends with the grace"))
+			"a deadline needs --wait-for-consumers: without it, the old value is revoked after the grace period"))
 	}
 	if req.GetWaitForConsumers() {
 		deadline = max(cmp.Or(deadline, int64(defaultDeadline/time.Second)), grace)
@@ -241,7 +243,7 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 				"options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option))
 		}
 		if _, err := name.Field(option); err != nil || len(value) > fsm.MaxRotationOption {
-			return fail(apierror.Invalid("options", "%q is no option, or its value has more than %d bytes", option,
+			return fail(apierror.Invalid("options", "%q is not an option, or its value has more than %d bytes", option,
 				fsm.MaxRotationOption))
 		}
 		r.Options = append(r.Options, fsm.TargetOption{Name: option, Value: value})
@@ -285,11 +287,12 @@ func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, pat
 var stateText = map[fsm.RotationState]string{
 	fsm.RotationIdle: "idle", fsm.RotationStaged: "staged", fsm.RotationApplied: "applied",
 	fsm.RotationVerified: "verified",
-	fsm.RotationPromoted: "promoted", fsm.RotationRetiring: "retiring", fsm.RotationGivingUp: "giving up",
-	fsm.RotationRetired: "finished", fsm.RotationGivenUp: "given up", fsm.RotationDropped: "dropped",
+	fsm.RotationPromoted: "promoted", fsm.RotationRetiring: "retiring", fsm.RotationAbandoning: "abandoning",
+	fsm.RotationRetired: "finished", fsm.RotationAbandoned: "abandoned", fsm.RotationDropped: "dropped",
 }
 
-// noteOmitted sends a notice if a response does not name all lagging consumers.
+// noteOmitted sends the client a notice if the response omits some of the consumers that still use
+// an old version.
 func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 	var omitted uint32
 	for _, r := range shown {
@@ -298,7 +301,8 @@ func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 	if omitted > 0 {
 		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all",
 			omitted)
-		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only outside a gRPC call
+		// fails only if ctx does not belong to a gRPC call
+		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text))
 	}
 }
 
@@ -336,8 +340,9 @@ func (s *Service) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
 	}
 }
 
-// serverMayHave lists the versions whose password the target server may accept, when the cluster
-// cannot tell which one is active there.
+// serverMayHave lists the versions whose password the target server may currently accept. It
+// applies after a stuck or failed attempt, when the cluster cannot tell which password is active on
+// the server.
 func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 	switch {
 	case r.Stuck():
@@ -376,7 +381,8 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*
 		})
 }
 
-// Get returns one rotation. If the request has a revision, it first waits for a change.
+// Get returns one rotation. If the request's `after` field is set, Get first waits briefly for the
+// rotation to change from that revision.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hizov1.Rotation, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -389,7 +395,8 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hiz
 		})
 }
 
-// awaitRotation waits up to maxPollWait for the revision to differ from the client's.
+// awaitRotation waits up to maxPollWait for the rotation to change from the revision that the
+// client already has.
 func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizov1.GetRotationRequest) {
 	if req.GetAfter() == 0 {
 		return
@@ -407,8 +414,8 @@ func (s *Service) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1
 	})
 }
 
-// Reset requests a rotation attempt that skips verifying the current value. The admin credential
-// then sets the password of whichever account the secret names.
+// Reset requests a rotation attempt that does not verify the current password first. The attempt
+// uses the admin credential to set a new password for the account named in the secret.
 func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "reset: without proof of the current value", func(a *gate.Attempt) (fsm.Body, error) {
 		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
@@ -443,7 +450,7 @@ func (s *Service) Pause(ctx context.Context, req *hizov1.RotationRequest) (*hizo
 	return s.pause(ctx, req, true)
 }
 
-// Resume restarts the schedule.
+// Resume lets a paused rotation run on its schedule again.
 func (s *Service) Resume(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.Rotation, error) {
 	return s.pause(ctx, req, false)
 }
@@ -505,7 +512,7 @@ func rotationHistory(store *fsm.Store, req *hizov1.RotationRequest) *hizov1.Rota
 	return out
 }
 
-// Delete removes a rotation; the secret stays.
+// Delete removes a rotation, but not its secret.
 func (s *Service) Delete(
 	ctx context.Context, req *hizov1.DeleteRotationRequest,
 ) (*hizov1.DeleteRotationResponse, error) {

@@ -21,8 +21,8 @@ import (
 // in one message.
 const maxCompared = 8
 
-// Fields returns the field names of versions. Comparing values requires the reveal permission,
-// because a comparison can confirm a guess.
+// Fields returns the field names of the given secret versions. Comparing their values requires the
+// reveal permission, because a caller could use a comparison to confirm a guessed value.
 func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov1.FieldsResponse, error) {
 	if n := len(req.GetRefs()); n == 0 || n > maxCompared {
 		return nil, apierror.Invalid("refs", "name one secret at least and %d at most", maxCompared)
@@ -33,7 +33,8 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	}
 	var refs []fsm.Ref
 	call := &gate.Call{Detail: detail, Body: func(a *gate.Attempt) (fsm.Body, error) {
-		for _, ref := range refs { // check here, because Apply would not say which secret is missing
+		// the state machine checks this too, but does not say which secret is missing
+		for _, ref := range refs {
 			if _, ok := a.Store.Secret(ref.Vault, ref.Path); !ok {
 				return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "secret "+ref.Vault+"/"+ref.Path)
 			}
@@ -76,8 +77,9 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	return out, nil
 }
 
-// groupsOf assigns group numbers to a field's values across versions, as documented on
-// FieldsResponse.
+// groupsOf returns one number per version for the given field. The number is 0 if the version lacks
+// the field. If compare is set, versions get the same number when their values are equal. Otherwise
+// every version that has the field gets 1.
 func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
 	groups := make([]uint32, len(values))
 	var seen []secret.Bytes

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
@@ -18,15 +19,15 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
 )
 
-// Inject releases secret values, encrypted to the client's per-execution key, after their audit
-// records have committed. It releases all requested values or none.
+// Inject returns secret values for a process that the client is about to run. The values are
+// encrypted to a key that the client generates for each execution, and are returned only after
+// their audit records have committed. Inject returns all requested values or none.
 func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
 	if req.GetWhole() != nil {
 		return s.injectWhole(ctx, req)
@@ -46,37 +47,39 @@ func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov
 // injection holds the state of one Inject call.
 type injection struct {
 	*Service
-	req     *hizov1.InjectRequest
-	given   []grant.Reference   // references in the request
-	checked func() error        // validates the execution key once, and only for authorized callers
-	sealed  map[string]struct{} // variables whose sealed values are in the request
+	req      *hizov1.InjectRequest
+	given    []grant.Reference   // references in the request
+	checked  func() error        // validates the client's encryption key once; call only after authorization
+	supplied map[string]struct{} // names of the variables for which the request supplies an encrypted value
 
-	// The following fields are reset in each attempt.
+	// The following fields are reset each time the call is retried.
 	*gate.Run
-	refs    []grant.Reference // the request's references, followed by the pipeline's
-	seals   []sealedVariable
-	leases  []fsm.PipelineVariable // leases, upstreams and composed variables: the client builds their values
+	refs      []grant.Reference // the request's references, followed by the pipeline's
+	encrypted []encryptedVariable
+	// leases holds the variables whose values the client builds itself. These refer to a lease or
+	// an upstream, or are composed from other references.
+	leases  []fsm.PipelineVariable
 	missing []string
-	values  []*grant.OpenedValue // decrypted sealed values
+	values  []*grant.OpenedValue // plaintext of the encrypted variables
 
 	size int // total size of the values in the response so far, in bytes
 }
 
-// sealedVariable is a sealed value to decrypt.
-type sealedVariable struct{ variable, text string }
+// encryptedVariable is an encrypted variable to decrypt.
+type encryptedVariable struct{ variable, text string }
 
-// newInjection performs the validation that does not depend on the state.
+// newInjection validates the request, as far as that is possible without reading the store.
 func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
-	in := &injection{Service: s, req: req, sealed: make(map[string]struct{}, len(req.GetSealed()))}
+	in := &injection{Service: s, req: req, supplied: make(map[string]struct{}, len(req.GetEncrypted()))}
 	switch {
-	case len(req.GetRefs()) == 0 && len(req.GetSealed()) == 0 && !req.GetPipeline():
+	case len(req.GetRefs()) == 0 && len(req.GetEncrypted()) == 0 && !req.GetPipeline():
 		return nil, apierror.Invalid("refs", "name at least one reference, or ask for the pipeline's variables")
 	case in.lifetime() > fsm.MaxLifetime:
 		return nil, apierror.Invalid("lifetime_seconds", "a lifetime is at most %v", fsm.MaxLifetime)
 	case len(req.GetRefs()) > s.limits.Refs:
 		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
-	case len(req.GetSealed()) > fsm.MaxPipelineVariables:
-		return nil, apierror.Invalid("sealed", "at most %d encrypted variables at a time: split the request",
+	case len(req.GetEncrypted()) > fsm.MaxPipelineVariables:
+		return nil, apierror.Invalid("encrypted", "at most %d encrypted variables at a time: split the request",
 			fsm.MaxPipelineVariables)
 	}
 	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
@@ -98,31 +101,32 @@ func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 		}
 		in.given = append(in.given, r)
 	}
-	for _, v := range req.GetSealed() {
+	for _, v := range req.GetEncrypted() {
 		if _, err := name.Variable(v.GetName()); err != nil {
 			return nil, err
 		}
-		if _, twice := in.sealed[v.GetName()]; twice {
-			return nil, apierror.Invalid("sealed", "the variable %s is given twice", v.GetName())
+		if _, twice := in.supplied[v.GetName()]; twice {
+			return nil, apierror.Invalid("encrypted", "the variable %s is given twice", v.GetName())
 		}
-		if len(v.GetText()) > sealedvalue.MaxText {
-			return nil, apierror.Invalid(v.GetName(), "variable %s: %v", v.GetName(), sealedvalue.ErrFormat)
+		if len(v.GetText()) > encryptedvar.MaxText {
+			return nil, apierror.Invalid(v.GetName(), "variable %s: %v", v.GetName(), encryptedvar.ErrFormat)
 		}
-		in.sealed[v.GetName()] = struct{}{}
+		in.supplied[v.GetName()] = struct{}{}
 	}
 	in.checked = sync.OnceValue(func() error { return hybrid.CheckPublic(req.GetExecutionKey()) })
 	return in, nil
 }
 
-// prepare determines what to release, and whether the caller's pipeline grants it.
+// prepare determines which values to return, and whether the caller's pipeline grants access to
+// them.
 func (in *injection) prepare(a *gate.Attempt) error {
 	var err error
 	if in.Run, err = a.CallerRun(); err != nil {
 		return err
 	}
-	in.refs, in.seals, in.leases, in.missing = slices.Clone(in.given), nil, nil, nil
-	for _, v := range in.req.GetSealed() {
-		in.seals = append(in.seals, sealedVariable{v.GetName(), v.GetText()})
+	in.refs, in.encrypted, in.leases, in.missing = slices.Clone(in.given), nil, nil, nil
+	for _, v := range in.req.GetEncrypted() {
+		in.encrypted = append(in.encrypted, encryptedVariable{v.GetName(), v.GetText()})
 	}
 	if in.req.GetPipeline() && in.Name != "" {
 		if err := in.addDeclared(); err != nil {
@@ -144,8 +148,8 @@ func (in *injection) prepare(a *gate.Attempt) error {
 		in.MarkGranted(&t)
 		a.Subjects = append(a.Subjects, t)
 	}
-	for _, v := range in.seals {
-		a.Subjects = append(a.Subjects, in.sealedSubject(a, v))
+	for _, v := range in.encrypted {
+		a.Subjects = append(a.Subjects, in.encryptedSubject(a, v))
 	}
 	if len(a.Subjects) == 0 || in.req.GetPipeline() && in.Name == "" {
 		a.Subjects = append(a.Subjects, grant.OnOwnPipeline(a, in.Run, auditquery.DetailNoValues))
@@ -180,12 +184,13 @@ func (in *injection) addDeclared() error {
 			in.leases = append(in.leases, v)
 		case v.Reference != "":
 			in.leases = append(in.leases, v)
-		case len(v.SealedValue) > 0:
-			if _, given := in.sealed[v.Name]; !given { // if the request also supplies this variable, sealedSubject denies it
-				in.seals = append(in.seals, sealedVariable{v.Name, string(v.SealedValue)})
+		case len(v.Encrypted) > 0:
+			// encryptedSubject denies a request that overrides a stored value
+			if _, given := in.supplied[v.Name]; !given {
+				in.encrypted = append(in.encrypted, encryptedVariable{v.Name, string(v.Encrypted)})
 			}
 		default:
-			if _, given := in.sealed[v.Name]; !given {
+			if _, given := in.supplied[v.Name]; !given {
 				in.missing = append(in.missing, v.Name)
 			}
 		}
@@ -193,30 +198,30 @@ func (in *injection) addDeclared() error {
 	return nil
 }
 
-// sealedSubject returns the subject for one sealed value. The audit record identifies the value by
-// its digest.
-func (in *injection) sealedSubject(a *gate.Attempt, v sealedVariable) gate.Subject {
+// encryptedSubject returns the permission to check for one encrypted variable. The audit record
+// identifies the value by its digest.
+func (in *injection) encryptedSubject(a *gate.Attempt, v encryptedVariable) gate.Subject {
 	digest := sha256.Sum256([]byte(v.text))
-	t := grant.OnOwnPipeline(a, in.Run, "variable "+v.variable+" "+auditquery.SealedValueID(digest[:]))
+	t := grant.OnOwnPipeline(a, in.Run, "variable "+v.variable+" "+auditquery.EncryptedVariableID(digest[:]))
 	if in.Name == "" {
 		return t
 	}
-	_, given := in.sealed[v.variable]
+	_, given := in.supplied[v.variable]
 	d, ok := in.Pipeline.Variable(v.variable)
 	switch {
 	case !ok:
-		t.Hint = fmt.Sprintf("the pipeline declares no variable %s: ask a SecurityEngineer for `hizo pipeline env set %s %s=sealed`", v.variable, t.Name, v.variable)
+		t.Hint = fmt.Sprintf("the pipeline declares no variable %s: ask a SecurityEngineer for `hizo pipeline env set %s %s=encrypted`", v.variable, t.Name, v.variable)
 	case d.Reference != "":
-		t.Hint = fmt.Sprintf("the pipeline declares the variable %s as a reference, not as sealed", v.variable)
-	case given && len(d.SealedValue) > 0:
+		t.Hint = fmt.Sprintf("the pipeline declares the variable %s as a reference, not as encrypted", v.variable)
+	case given && len(d.Encrypted) > 0:
 		t.Hint = fmt.Sprintf("the pipeline itself keeps the value of the variable %s: take the variable out of the job's configuration", v.variable)
 	}
 	t.Granted = t.Hint == ""
 	return t
 }
 
-// body decrypts the sealed values before the commit, so that the audit log never shows the release
-// of a value that cannot be decrypted.
+// body builds the command to commit. It decrypts the encrypted variables first, so that a value
+// that cannot be decrypted is never audited as delivered.
 func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	in.wipe() // wipe the values of an earlier attempt
 	if err := in.checked(); err != nil {
@@ -226,24 +231,24 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	for i, ref := range in.refs {
 		if in.lifetime() > 0 && ref.Version != 0 {
 			return nil, apierror.Invalid("lifetime_seconds",
-				"only the current version can have an end date, and %s names a version", ref.Reference)
+				"only the current version can have a lifetime, and %s names a version", ref.Reference)
 		}
 		reads[i] = ref.StoredRef()
 	}
-	if len(in.seals)+len(reads) == 0 {
+	if len(in.encrypted)+len(reads) == 0 {
 		return nil, nil
 	}
 	if err := in.checkSize(a.Store, reads); err != nil {
 		return nil, err
 	}
 	body := fsm.Injection{Vault: in.Pipeline.Vault, Pipeline: in.Pipeline.Name, Refs: reads}
-	for i, v := range in.seals {
-		o, err := grant.OpenSealed(a, &in.Pipeline, v.variable, v.text)
+	for i, v := range in.encrypted {
+		o, err := grant.OpenEncrypted(a, &in.Pipeline, v.variable, v.text)
 		if err != nil {
 			return nil, gate.ForSubject(err, len(in.refs)+i)
 		}
 		in.values = append(in.values, o)
-		body.SealedValues = append(body.SealedValues, o.Digest)
+		body.EncryptedVariables = append(body.EncryptedVariables, o.Digest)
 	}
 	return grant.ReleaseBody(a.Store, fsm.Delivery{
 		Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer(),
@@ -262,7 +267,8 @@ func (in *injection) wipe() {
 	in.values = nil
 }
 
-// buildResponse encrypts the values that Apply released to the client's per-execution key.
+// buildResponse encrypts the values from the committed call to the client's per-execution key, and
+// returns them in a response.
 func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, error) {
 	out := &hizov1.InjectResponse{
 		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing,
@@ -273,7 +279,7 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	if in.Name != "" {
 		out.OfflineSeconds = in.Pipeline.Offline
 	}
-	if in.Name != "" && (in.req.GetPipeline() || len(in.sealed) > 0) {
+	if in.Name != "" && (in.req.GetPipeline() || len(in.supplied) > 0) {
 		out.Pipeline = in.Name
 	}
 	given, declared, err := in.releasedRefs(res, out)
@@ -283,13 +289,13 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	out.Values = given
 	for i, o := range in.values {
 		v := &hizov1.InjectResponse_Variable{
-			Name: in.seals[i].variable, Source: auditquery.SealedValueID(o.Digest),
+			Name: in.encrypted[i].variable, Source: auditquery.EncryptedVariableID(o.Digest),
 			AuditSequence: res.Audit + uint64(len(in.refs)+i),
 		}
 		if err := in.sealVariable(out, v, o.Value); err != nil {
 			return nil, err
 		}
-		if _, ok := in.sealed[v.Name]; ok {
+		if _, ok := in.supplied[v.Name]; ok {
 			out.Variables = append(out.Variables, v)
 		} else {
 			declared = append(declared, v)
@@ -308,7 +314,8 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	return out, nil
 }
 
-// releasedRefs encrypts the values of the request's and the pipeline's references.
+// releasedRefs encrypts the referenced secret values to the client's key. It returns the values
+// that the request named, and the variables that the pipeline declares.
 func (in *injection) releasedRefs(
 	res *gate.Result, out *hizov1.InjectResponse,
 ) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
@@ -395,7 +402,8 @@ func (in *injection) sealVariable(
 	return err
 }
 
-// countBytes fails an oversized response early, before it uses much memory.
+// countBytes adds a value's length to the running size of the response. It returns an error as soon
+// as the limit is exceeded, so that an oversized response is never built in memory.
 func (in *injection) countBytes(value secret.Bytes) error {
 	if in.size += len(value.Reveal()); in.size > in.limits.MaxResponseSize() {
 		return apierror.Newf(hizov1.ReasonTooLarge,
@@ -405,8 +413,9 @@ func (in *injection) countBytes(value secret.Bytes) error {
 	return nil
 }
 
-// checkSize limits how much data each node must read for a pipeline. The limit is the same as for
-// the largest request without a pipeline.
+// checkSize limits how much secret data a pipeline's references make each node read. The limit is
+// limits.Refs values of the maximum size, which is the most that a request without a pipeline can
+// read.
 func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 	if len(reads) <= in.limits.Refs {
 		return nil

@@ -19,10 +19,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// injectWhole serves a request for a whole secret, which the agent makes on behalf of Vault
-// clients.
+// injectWhole serves a request for all fields of a secret. The agent sends such requests on behalf
+// of HashiCorp Vault clients.
 func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
-	if len(req.GetRefs())+len(req.GetSealed()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
+	if len(req.GetRefs())+len(req.GetEncrypted()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
 		return nil, apierror.Invalid("whole", "a request for a whole secret asks for nothing else: split the request")
 	}
 	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
@@ -65,8 +65,9 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 	return sealWhole(res, req, refs)
 }
 
-// grantedFields sets the attempt's subjects: all fields if the caller may inject them, otherwise
-// those that its pipeline references.
+// grantedFields returns the fields that the caller will receive, and sets them as the subjects to
+// authorize. A caller who may inject the whole secret receives all fields. Any other caller
+// receives the fields that its pipeline references.
 func (s *Service) grantedFields(
 	a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole,
 ) ([]name.Reference, error) {
@@ -90,8 +91,8 @@ func (s *Service) grantedFields(
 	if !s.gate.Allows(a, subject(all)) {
 		head, _ := a.Store.Secret(all.Vault, all.Path)
 		for _, ref := range grant.SecretReferences(run) {
-			// A grant of the current version also applies if the caller requests that version by
-			// number.
+			// A reference without a version number means the current version. It therefore also
+			// matches a request that names the current version by number.
 			fits := ref.Version == all.Version || ref.Version == 0 && w.GetVersion() == head.Current
 			if ref.Resource == all.Resource && fits && !slices.Contains(refs, ref) {
 				refs = append(refs, ref)
@@ -152,8 +153,8 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 	return out, nil
 }
 
-// grantedVersions returns a secret's versions and metadata. It requires the watch permission,
-// because a watch discloses the same version information.
+// grantedVersions returns a secret's versions and metadata. It requires only the watch permission,
+// because a watch already discloses the same version information.
 func (s *Service) grantedVersions(
 	ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole,
 ) (*hizov1.InjectResponse, error) {

@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// PutMetadata changes the custom metadata of a path.
+// PutMetadata changes the custom metadata of a secret.
 func (s *Service) PutMetadata(
 	ctx context.Context, req *hizov1.PutMetadataRequest,
 ) (*hizov1.PutMetadataResponse, error) {
@@ -65,7 +65,7 @@ func (s *Service) PutMetadata(
 	return &hizov1.PutMetadataResponse{}, nil
 }
 
-// loadMetadata returns the metadata of a path, or nil.
+// loadMetadata returns the metadata of a secret, or nil if it has none.
 func loadMetadata(store *fsm.Store, vault, path string) *hizov1.SecretMetadata {
 	stored, ok := store.Metadata(vault, path)
 	if !ok {

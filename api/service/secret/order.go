@@ -7,13 +7,16 @@ import (
 	"github.com/hizo/hizo/api/gate"
 )
 
-// reservations assigns version numbers to concurrent puts to one path. Without reservations, all
-// puts would encrypt for the same version number, and Apply would accept only one. The numbers are
-// optimistic: Apply checks them, and a wrong number causes a retry.
+// reservations assigns version numbers to concurrent Put calls for the same secret. A value is
+// encrypted for a specific version number, so the number must be chosen before the commit. Without
+// reservations, concurrent calls would all pick the same number, and only one would succeed. A
+// reserved number is only a prediction: the state machine checks it, and the call is retried if it
+// is wrong.
 //
-// A put holds its number from reserve until done. Commands must enter the log in version order, so
-// each put waits until its predecessor is enqueued. If a put fails, the numbers after it are wrong:
-// the queue is marked broken, and new puts wait until it has drained.
+// A Put holds its number from when it calls reserve until it calls done. Commands must enter the
+// Raft log in version order, so each Put waits until the previous one has enqueued its command. If
+// a Put fails, all numbers reserved after it are wrong. The queue is then marked broken, and new
+// calls wait until it is empty.
 type reservations struct {
 	mu     sync.Mutex
 	queues map[string]*versionQueue
@@ -23,12 +26,12 @@ type versionQueue struct {
 	next      uint32
 	holders   int
 	broken    bool
-	exclusive bool          // whether new puts must wait instead of joining the queue
-	tail      chan struct{} // closed when the newest put's command is queued for the log
-	empty     chan struct{} // closed when the last put in the queue is done
+	exclusive bool          // whether new Put calls must wait until the queue is empty
+	tail      chan struct{} // closed when the newest Put has enqueued its Raft command
+	empty     chan struct{} // closed when the last Put in the queue is done
 }
 
-// reservation is the version number that one put holds.
+// reservation is the version number reserved for one Put call.
 type reservation struct {
 	version  uint32
 	ordering gate.Ordering
@@ -37,9 +40,10 @@ type reservation struct {
 
 func newReservations() *reservations { return &reservations{queues: make(map[string]*versionQueue)} }
 
-// reserve waits to join the queue for a path, and reserves a version number. The next function
-// returns the next version number according to the store. A put requests exclusive use of the queue
-// on its last attempt, or if it reads the previous version.
+// reserve joins the queue for a secret, waiting if necessary, and reserves a version number. The
+// `next` callback returns the next unused version number in the store. If exclusive is set, the Put
+// waits until it is alone in the queue. Set it for a Put that is on its last retry, or that reads
+// the previous version.
 func (rs *reservations) reserve(
 	ctx context.Context, path string, exclusive bool, next func() uint32,
 ) (*reservation, error) {
@@ -54,7 +58,7 @@ func (rs *reservations) reserve(
 		if !l.broken && !l.exclusive && !exclusive {
 			return rs.enter(path, l), nil
 		}
-		l.exclusive = true // block newcomers, so that a stream of puts cannot starve this put
+		l.exclusive = true // keep new calls out, so that the queue drains and this call gets its turn
 		empty := l.empty
 		rs.mu.Unlock()
 		select {
@@ -65,7 +69,7 @@ func (rs *reservations) reserve(
 	}
 }
 
-// enter adds a put to the queue. The caller must hold rs.mu; enter unlocks it.
+// enter adds a Put call to the queue. The caller must hold rs.mu; enter unlocks it.
 func (rs *reservations) enter(path string, l *versionQueue) *reservation {
 	defer rs.mu.Unlock()
 	r := &reservation{version: l.next, ordering: gate.Ordering{After: l.tail}}
@@ -76,7 +80,7 @@ func (rs *reservations) enter(path string, l *versionQueue) *reservation {
 	var once sync.Once
 	r.ordering.Enqueued = func() { once.Do(func() { close(mine) }) }
 	r.done = func(ok bool) {
-		r.ordering.Enqueued() // unblock the successor of a put that failed
+		r.ordering.Enqueued() // unblock the next Put, even if this one failed before enqueuing
 		rs.mu.Lock()
 		defer rs.mu.Unlock()
 		l.broken = l.broken || !ok

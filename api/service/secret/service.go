@@ -43,7 +43,7 @@ func New(c Config) *Service {
 	}
 }
 
-// Put encrypts a value for the next version of its path and stores it.
+// Put encrypts a value and stores it as the next version of a secret.
 func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -71,7 +71,7 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 		})
 }
 
-// writeRequest is a request that stores a version.
+// writeRequest is a request that stores a new version of a secret.
 type writeRequest interface {
 	proto.Message
 	GetVault() string
@@ -80,8 +80,9 @@ type writeRequest interface {
 	GetRetryKey() string
 }
 
-// storeVersion appends the version that the encrypt function returns. Set exclusive if that
-// function reads the secret; the write then waits for earlier writes to finish.
+// storeVersion stores the result of the encrypt callback as the secret's next version. Set
+// exclusive if the callback reads the secret, so that storeVersion first waits for earlier writes
+// to finish.
 func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, exclusive bool,
 	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {
@@ -167,7 +168,7 @@ func (s *Service) parseValue(fields map[string][]byte) (map[string]secret.Bytes,
 	return value, nil
 }
 
-// Reveal releases a plaintext value, after its audit record has committed.
+// Reveal returns a secret's value in plaintext, after the audit record of the call has committed.
 func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov1.RevealResponse, error) {
 	t, err := request.OnSecret(policy.Reveal, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -182,8 +183,8 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}
 	call := &gate.Call{Subjects: []gate.Subject{t}, Reason: req.GetReason()}
 	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
-		// Audit the field name only if the field exists, because users sometimes paste a secret
-		// into --field.
+		// Audit the field name only if the field exists. Users sometimes pass a secret value as
+		// --field by mistake, and that value must not reach the audit log.
 		if f := req.GetField(); f != "" && a.IsFieldName(ref, f) {
 			call.Detail = "field " + f
 		}
@@ -237,7 +238,7 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
 		return nil, err
 	}
-	// A prefix need not be a valid path.
+	// Check only the length, because a prefix need not be a valid path.
 	if len(req.GetPrefix()) > name.MaxPath || len(req.GetAfter()) > name.MaxPath {
 		return nil, apierror.Invalid("prefix", "a prefix has at most %d bytes", name.MaxPath)
 	}
@@ -302,7 +303,7 @@ var stageText = map[fsm.Stage]string{
 	fsm.StageOld: "old", fsm.StageDestroyed: "destroyed",
 }
 
-// Delete hides versions until they are undeleted.
+// Delete marks versions of a secret as deleted. They cannot be read until Undelete restores them.
 func (s *Service) Delete(
 	ctx context.Context, req *hizov1.ChangeVersionsRequest,
 ) (*hizov1.ChangeVersionsResponse, error) {
@@ -368,7 +369,8 @@ func (s *Service) changeVersions(
 	return &hizov1.ChangeVersionsResponse{Versions: versions}, nil
 }
 
-// changeableVersions returns the versions of a request that exist and are not destroyed.
+// changeableVersions returns the requested version numbers, except for versions that do not exist
+// or are destroyed.
 func changeableVersions(a *gate.Attempt, req *hizov1.ChangeVersionsRequest) (numbers []uint32) {
 	a.DependOn(fsm.ObjSecret(req.GetVault(), req.GetPath()))
 	for _, v := range a.Store.Versions(req.GetVault(), req.GetPath()) {

@@ -19,8 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Update creates a new version from an existing one. It never compares values, because the caller
-// may lack the reveal permission.
+// Update creates a new version of a secret from an existing version. It never checks whether a new
+// value equals the old one. Such a check would let a caller confirm a guessed value without having
+// the reveal permission.
 func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov1.PutResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -53,7 +54,7 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 				rotation := fsm.ObjRotation(vault.Name, req.GetPath())
 				if a.DependOn(rotation); a.Store.Index(rotation) != 0 {
 					return none,
-						apierror.Conflict("%s has a rotation, so its server may refuse an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
+						apierror.Conflict("%s has a rotation, so its server may reject an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
 				}
 			}
 			draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
@@ -99,7 +100,8 @@ func markJSON(value map[string]secret.Bytes, fields []string) error {
 	return nil
 }
 
-// checkDroppedFields returns an error if the current version has fields that the put lacks.
+// checkDroppedFields returns an error if the secret's current version has fields that the request
+// omits.
 func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 	current, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
 	if apierror.Code(err) == codes.NotFound {
@@ -113,7 +115,9 @@ func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 		_, kept := req.GetFields()[field]
 		return kept
 	})
-	if len(dropped) == 0 || req.Cas != nil && req.GetCas() != current.From.Version { // Apply rejects a CAS mismatch
+	// If the check-and-set version is wrong, return nil here, so that the state machine reports the
+	// version mismatch instead.
+	if len(dropped) == 0 || req.Cas != nil && req.GetCas() != current.From.Version {
 		return nil
 	}
 	names := request.Truncate(strings.Join(dropped, ", "), 1000)

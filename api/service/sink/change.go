@@ -22,12 +22,14 @@ import (
 
 const (
 	minKeepSeconds = 86400 // minimum retention, except in development clusters
-	// allowance for committing the confirmation; Apply requires the full delay after the commit
+	// confirmMargin is added to fsm.SinkDelay when computing the time at which a confirmed change
+	// takes effect. The state machine rejects a confirmation if that time is less than
+	// fsm.SinkDelay after the commit, so the margin allows for commit latency.
 	confirmMargin = 10 * time.Second
 )
 
-// PutSink proposes a new or changed audit sink. A change never inherits the old credential, so it
-// cannot redirect that credential to another receiver.
+// PutSink proposes a new or changed audit sink. A changed sink never inherits the old credential.
+// Otherwise a caller could obtain that credential by pointing the sink at another receiver.
 func (s *Service) PutSink(ctx context.Context, req *hizov1.PutSinkRequest) (*hizov1.SinkChange, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
@@ -77,13 +79,13 @@ func (s *Service) DeleteSink(ctx context.Context, req *hizov1.DeleteSinkRequest)
 		if !ok {
 			return noSink(req.GetName())
 		}
-		c.Sink.Archive = have.Archive // shown to the confirming user
+		c.Sink.Archive = have.Archive // tells the user who confirms the deletion that the sink is an archive
 		return nil
 	})
 }
 
-// SetRetention changes the audit log retention. A longer retention takes effect immediately; a
-// shorter one is only proposed, and needs confirmation.
+// SetRetention changes the audit log retention. A longer retention takes effect immediately. A
+// shorter retention must first be confirmed by a second user.
 func (s *Service) SetRetention(ctx context.Context, req *hizov1.SetRetentionRequest) (*hizov1.SinkChange, error) {
 	t := gate.OnSystem(policy.RetentionSet)
 	t.Name = fsm.ObjRetention
@@ -102,13 +104,13 @@ func (s *Service) SetRetention(ctx context.Context, req *hizov1.SetRetentionRequ
 	})
 }
 
-// changeRequest is a request that proposes a change.
+// changeRequest is a request that proposes a change to a sink or to the retention.
 type changeRequest interface {
 	proto.Message
 	GetNow() bool
 }
 
-// propose authorizes and commits a proposed change. The fill function populates the change.
+// propose authorizes and commits a proposed change. The fill callback sets the change's fields.
 func (s *Service) propose(
 	ctx context.Context, t gate.Subject, req changeRequest, fill func(*gate.Attempt, *fsm.SinkChange) error,
 ) (*hizov1.SinkChange, error) {
@@ -122,7 +124,9 @@ func (s *Service) propose(
 		}
 		c := fsm.SinkChange{ID: id, By: a.Caller.Name}
 		err = fill(a, &c)
-		out = sinkChangeToProto(c) // set even on error, because a retry may replay a stored success
+		// Set out even if fill failed. If the client is retrying a request that has already
+		// succeeded, gate.Do may still report success, and out is then returned.
+		out = sinkChangeToProto(c)
 		if out.InEffect = req.GetNow() || keepsLonger(a, c); err != nil {
 			return nil, err
 		}
@@ -137,8 +141,8 @@ func (s *Service) propose(
 	return out, nil
 }
 
-// changeID derives an id that is stable across retries. It is a keyed hash, so an attacker cannot
-// construct a different change with the same id.
+// changeID derives the id of a change from the request, so that retries get the same id. The id is
+// a keyed hash, so an attacker cannot construct a different change with the same id.
 func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 	body, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(slices.Concat(a.RequestID[:],
 		[]byte(a.Caller.Name+"\x00")), req)
@@ -155,7 +159,7 @@ func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 }
 
 // keepsLonger reports whether a change sets a retention that is at least as long as the current
-// one. A current retention with an invalid MAC counts as infinite.
+// one. If the stored retention fails its MAC check, it is treated as infinite.
 func keepsLonger(a *gate.Attempt, c fsm.SinkChange) bool {
 	have, ok := a.Store.Retention()
 	if ok && a.VerifyMAC(have, have.MAC, fsm.ObjRetention) != nil {
@@ -196,7 +200,7 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 		switch {
 		case c.By == a.Caller.Name:
 			return nil, gate.Deny(
-				"you proposed this change: another person with the role SecurityEngineer has to confirm it")
+				"you proposed this change: another user with the role SecurityEngineer has to confirm it")
 		case c.Confirmed():
 			return nil, apierror.Conflict("%s has confirmed this change already: see `hizo audit sink list`",
 				c.Confirmation.By)
@@ -213,7 +217,8 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 	return sinkChangeToProto(c), nil
 }
 
-// CancelChange discards a pending change. It needs no second user, because it changes nothing.
+// CancelChange discards a pending change. It needs no confirmation by a second user, because the
+// current configuration stays in effect.
 func (s *Service) CancelChange(
 	ctx context.Context, req *hizov1.SinkChangeRequest,
 ) (*hizov1.CancelSinkChangeResponse, error) {

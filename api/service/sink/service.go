@@ -1,5 +1,5 @@
 // Package sink implements SinkService, which configures the sinks that receive the audit log, and
-// its retention on the nodes. cluster/sink delivers the records.
+// how long the nodes retain the log. Package cluster/sink delivers the records.
 package sink
 
 import (
@@ -37,7 +37,8 @@ func New(c Config) *Service {
 
 const (
 	maxSinkOptions = 32
-	maxSinkBytes   = 16 << 10          // size limit for a sink's options in total, and for its credential
+	// applies separately to a sink's combined options and to its credential
+	maxSinkBytes   = 16 << 10
 	maxKeepSeconds = 100 * 365 * 86400 // maximum retention and object lock duration
 )
 
@@ -52,8 +53,8 @@ func noSink(sinkName string) error {
 	return apierror.NotFound("no sink %s is in effect: see `hizo audit sink list`", sinkName)
 }
 
-// validateSink converts the sink of a request. Call it after authorization: its errors describe
-// this node's configuration.
+// validateSink validates the sink in a request and converts it. Call it only after authorization,
+// because its errors reveal this node's configuration.
 func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Sink, error) {
 	out := fsm.Sink{
 		Name: in.GetName(), Kind: in.GetKind(), Options: fsm.NewTargetOptions(in.GetOptions()),
@@ -113,7 +114,8 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 	return &hizov1.TestSinkResponse{Sequence: res.Audit}, nil
 }
 
-// Resend sends a range of records again, alongside the new ones.
+// Resend sends a range of audit records to a sink again, while the delivery of new records
+// continues.
 func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov1.ResendResponse, error) {
 	t, err := onSink(policy.SinkResend, req.GetName())
 	if err != nil {
@@ -126,8 +128,8 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 		if !ok {
 			return nil, noSink(req.GetName())
 		}
-		// Two users approved the sink's starting record (Sink.From), so a single user must not
-		// resend older records.
+		// Do not resend records from before the sink's starting point (have.From). Two users
+		// approved that starting point, so a single user must not be able to bypass it.
 		first, newest := max(a.Store.AuditFirst(), have.From), a.Store.AuditSize()-1
 		last := newest
 		if req.To != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxSSOLogin limits how long a user stays logged in after the provider has disabled the account.
+// maxSSOLogin is the maximum lifetime of a single sign-on login. It bounds how long a user can stay
+// logged in after the provider has disabled the account.
 const maxSSOLogin = 8 * time.Hour
 
 // Reasons for denying a user whom the provider has authenticated.
@@ -30,8 +31,8 @@ const (
 	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
 )
 
-// errSSO returns the error for a failed SSO login. It uses only fixed strings, because browsers and
-// terminals display the message.
+// errSSO returns the error for a failed SSO login. The message is built only from fixed strings, so
+// that no untrusted text reaches a browser or terminal.
 func errSSO(why issuer.Why) error {
 	next := "begin again, and tell a SecurityEngineer if it fails again"
 	switch why {
@@ -112,8 +113,8 @@ func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider
 	return s.provider, err
 }
 
-// checkLink returns the hash of a link's code, or nil if code is empty. It rejects an invalid link
-// before the user is redirected to the provider.
+// checkLink validates the code of a one-time link and returns its hash, or nil if code is empty.
+// This check rejects an invalid link before the user is redirected to the provider.
 func (c *ssoCall) checkLink(code string) ([]byte, error) {
 	if code == "" {
 		return nil, nil
@@ -124,10 +125,10 @@ func (c *ssoCall) checkLink(code string) ([]byte, error) {
 			return hash[:], err
 		}
 	}
-	return nil, &issuer.Refusal{Why: whyLink}
+	return nil, &issuer.Rejection{Why: whyLink}
 }
 
-// BeginBrowser returns the provider's authorization URL.
+// BeginBrowser starts a browser login, and returns the identity provider's authorization URL.
 func (s *Service) BeginBrowser(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginBrowserResponse, error) {
 	c, err := s.beginCall(ctx, gate.MethodSSO)
 	if err != nil {
@@ -157,7 +158,8 @@ func (s *Service) LoginBrowser(ctx context.Context, req *hizov1.LoginBrowserRequ
 	return c.logIn(ctx, person, request.DefaultTTL)
 }
 
-// BeginDevice returns the code that the user enters at the provider.
+// BeginDevice starts a device code login, and returns the code that the user enters at the identity
+// provider.
 func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginDeviceResponse, error) {
 	c, err := s.beginCall(ctx, gate.MethodDevice)
 	if err != nil {
@@ -176,8 +178,8 @@ func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) 
 	}, nil
 }
 
-// LoginDevice returns a token once the user has approved the login. Polls before that are not
-// audited.
+// LoginDevice returns a token once the user has approved the login. Clients poll it, and calls made
+// before the approval are not audited.
 func (s *Service) LoginDevice(
 	ctx context.Context, req *hizov1.LoginDeviceRequest,
 ) (*hizov1.LoginDeviceResponse, error) {
@@ -220,7 +222,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		Claims: map[string]string{"claim.iss": c.issuer, "claim.sub": p.Subject},
 	}
 	if p.Link != nil {
-		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8]) // matches the audit record of the link
+		// the audit record of the link's creation has the same id
+		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8])
 	}
 	var account fsm.SSOAccount
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
@@ -233,7 +236,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
 		token.IssuerEpoch, token.BindingEpoch = c.Version, account.ID
 		token.MAC, err = a.MAC(token)
-		// Leave time to commit an approval that arrives in the ticket's last second.
+		// The ticket identifies this login attempt. Extend its expiry by a minute, so that a login
+		// approved at the last moment still has time to commit.
 		body := &fsm.SSOLogin{
 			Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link,
 		}
@@ -245,8 +249,9 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	return c.gate.Login(ctx, l)
 }
 
-// resolveAccount finds the user binding of a provider account, or creates one from a one-time link.
-// Apply validates the binding again.
+// resolveAccount returns the binding between an identity provider account and a Hizo user. If the
+// login came with a one-time link, it returns a new binding to the link's user. The state machine
+// validates the binding again.
 func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -275,8 +280,9 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 	if enabled, err := attempt.Enabled(who); !enabled || err != nil {
 		return a, whyUnbound, err
 	}
-	// This rule is hard-coded, because an attacker who phished a SecurityEngineer could delete any
-	// policy.
+	// Deny the login if the user is a SecurityEngineer and this login method is not enabled for
+	// that role. The rule is hard-coded, because an attacker who phished a SecurityEngineer could
+	// delete a policy.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err
 	}

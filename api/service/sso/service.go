@@ -1,5 +1,5 @@
 // Package sso implements SSOService, which configures the OIDC provider for single sign-on, binds
-// users to their accounts there, and logs them in (login.go).
+// users to their accounts at that provider, and logs them in (login.go).
 package sso
 
 import (
@@ -28,7 +28,7 @@ type Config struct {
 	Gate          *gate.Gate
 	Limits        *request.Limits
 	Federation    *federation.Federation
-	KnownNetworks *limit.KnownNetworks // networks with a recent login
+	KnownNetworks *limit.KnownNetworks // client networks from which someone has recently logged in
 	Clock         func() time.Time
 	RedirectURL   string // OIDC callback of the web UI; empty if the web UI is disabled
 }
@@ -43,8 +43,8 @@ type Service struct {
 	redirectURL string // empty if the web UI is disabled
 
 	mu       sync.Mutex
-	provider *issuer.Provider // caches the discovery document and the keys
-	version  uint64           // fsm.SSOProvider.Changed value of the cached provider
+	provider *issuer.Provider // caches the provider's OIDC discovery document and signing keys
+	version  uint64           // value of fsm.SSOProvider.Changed when provider was cached
 }
 
 // New returns the service.
@@ -60,8 +60,9 @@ func New(c Config) *Service {
 
 const maxClientSecret = 1 << 10 // in bytes
 
-// onSSO returns the subjects for an action on the SSO provider. It reuses the issuer and binding
-// actions, so that the same policies govern both kinds of identity provider.
+// onSSO returns the permission to check for an action on the SSO provider. SSO has no actions of
+// its own. It reuses those for JWT issuers and their bindings, so that the same policies govern
+// both.
 func onSSO(action policy.Action) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
 }
@@ -72,8 +73,8 @@ func errNoProvider() error {
 	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo auth sso put`")
 }
 
-// PutProvider sets the provider. It never inherits the old client secret, so it cannot redirect
-// that secret to another server.
+// PutProvider configures the SSO provider. It always discards the old client secret. Otherwise a
+// caller could obtain that secret by pointing the provider URL at another server.
 func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderRequest) (*hizov1.SSOProvider, error) {
 	if len(req.GetClientSecret()) > maxClientSecret {
 		return nil, apierror.Invalid("client_secret", "a client secret has at most %d bytes", maxClientSecret)
@@ -84,7 +85,8 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers(),
 		DeviceEngineers: in.GetDeviceCodeForEngineers(),
 	}
-	try := sync.OnceValue(func() error { // contact the provider only for authorized callers
+	// deferred until the caller is authorized, because it contacts the provider
+	try := sync.OnceValue(func() error {
 		provider, err := s.federation.NewProvider(p, secret.Bytes{})
 		if err != nil {
 			return err

@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ReleaseUpstream returns an upstream's address and credential to a broker, after the audit record
-// has committed.
+// ReleaseUpstream returns an upstream's address and credential to a broker (the proxy that connects
+// to the upstream). It responds only after the audit record has committed.
 func (s *Service) ReleaseUpstream(
 	ctx context.Context, req *hizov1.ReleaseUpstreamRequest,
 ) (*hizov1.ReleaseUpstreamResponse, error) {
@@ -78,14 +78,16 @@ func (s *Service) ReleaseUpstream(
 }
 
 const (
-	awaitLongest = 2 * time.Second // well below the client's per-attempt timeout
-	// interval for checking the time and leadership, which change without a log entry
+	awaitLongest = 2 * time.Second // maximum wait in AwaitUpstream; well below the client's request timeout
+	// awaitPollInterval is how often AwaitUpstream checks the time and leadership. Both can change
+	// without a Raft log entry, so they must be polled.
 	awaitPollInterval = 500 * time.Millisecond
 )
 
-// AwaitUpstream is a long poll that notifies a broker of a change to its upstream, or confirms that
-// the broker still has permission. A watch is not sufficient: a partitioned follower keeps serving
-// watches for a few seconds, and a broker cannot tell an idle stream from a dead one.
+// AwaitUpstream is a long poll that notifies a broker of a change to its upstream. If nothing
+// changes, the response confirms that the broker still has permission to use the upstream. A watch
+// stream could not confirm this: a follower that is cut off from the leader keeps serving watches
+// for a few seconds, and an idle stream looks the same as a dead one.
 func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRequest) (*hizov1.UpstreamState, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err != nil {
@@ -93,7 +95,7 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 	call := &gate.Call{AuditDenialsOnly: true, Prepare: u.Prepare}
 	for end := time.Now().Add(awaitLongest); ; {
-		res, err := s.gate.Do(ctx, call) // Do audits the call if it is denied
+		res, err := s.gate.Do(ctx, call) // writes an audit record only if the call is denied
 		if err != nil {
 			return nil, err
 		}
@@ -124,8 +126,9 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 }
 
-// RecordConnections audits a broker's connection counts. If the broker's permission was revoked,
-// the final counts appear in the audit record of the denial.
+// RecordConnections writes a broker's connection counts to the audit log. If the broker's
+// permission was revoked, the call is denied, but the audit record of the denial still contains the
+// counts.
 func (s *Service) RecordConnections(
 	ctx context.Context, req *hizov1.RecordConnectionsRequest,
 ) (*hizov1.RecordConnectionsResponse, error) {
@@ -138,7 +141,7 @@ func (s *Service) RecordConnections(
 		detail = fmt.Sprint(auditquery.DetailOpens, req.GetConnections())
 	}
 	if req.GetRejectedLogins() > 0 {
-		detail += fmt.Sprint(", logins that the server refused ", req.GetRejectedLogins())
+		detail += fmt.Sprint(", logins that the server rejected ", req.GetRejectedLogins())
 	}
 	if _, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: u.Prepare, Reason: req.GetExecution(), Detail: detail,

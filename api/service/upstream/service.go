@@ -1,5 +1,6 @@
-// Package upstream implements UpstreamService, which manages the upstreams of the credential proxy,
-// and releases their credentials to brokers (broker.go). A node never connects to an upstream.
+// Package upstream implements UpstreamService. An upstream is a server, such as a database, that
+// jobs reach through a credential proxy called a broker. The service manages upstreams, and gives
+// their credentials to brokers (broker.go). A cluster node never connects to an upstream itself.
 package upstream
 
 import (
@@ -71,7 +72,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 		if err := checkUpstream(a, u); err != nil {
 			return nil, err
 		}
-		o := req.GetOptions() // audit the options only after validation: they could contain a pasted secret
+		o := req.GetOptions() // validated above, so a secret pasted by mistake does not reach the audit log
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
 		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300),
 			strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))
@@ -111,7 +112,9 @@ func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 		return u, err
 	case u.Secret == "" && u.LeaseRole == "":
 		return u, apierror.Invalid("secret", "an upstream needs a credential: name a secret or a lease role")
-	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault: // a vault's policies must cover all uses of its secrets
+	// The secret and the lease role must be in the upstream's vault, so that a vault's policies
+	// govern every use of its secrets.
+	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault:
 		return u, apierror.Invalid("secret",
 			"an upstream is in the same vault as its secret and its lease role: put it there")
 	case len(u.Options) > fsm.MaxUpstreamOptions || size > maxUpstreamOptions:

@@ -20,15 +20,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A consumer belongs to the principal of its token. Nobody can register, acknowledge or remove the
-// consumer of another principal.
+// A consumer belongs to the principal that registered it. No other principal can replace it, send
+// acknowledgments for it, or remove it.
 
 const (
-	consumerTTL = 5 * time.Minute // default TTL if the request specifies none
+	consumerTTL = 5 * time.Minute // used if the request specifies no TTL
 	beatEvery   = 10 * time.Second
 )
 
-// checkConsumerID validates the id that a process has chosen.
+// checkConsumerID validates a consumer id, which is chosen by the client.
 func checkConsumerID(id string) error {
 	if id == "" || len(id) > fsm.MaxConsumerID {
 		return apierror.Invalid("id", "a consumer has an id of 1 to %d characters", fsm.MaxConsumerID)
@@ -41,7 +41,8 @@ func checkConsumerID(id string) error {
 	return nil
 }
 
-// parseUses validates the versions that a consumer reports, and returns a subject for each.
+// parseUses validates the secret versions that a consumer reports. It also returns the permission
+// to check for each of them.
 func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subject, error) {
 	if len(list) > fsm.MaxUses {
 		return nil, nil, apierror.Invalid("uses", "a consumer has at most %d secrets: register another one",
@@ -110,8 +111,8 @@ func (s *Service) RegisterConsumer(
 	return &hizov1.RegisterConsumerResponse{ExpiresUnixMs: res.Time + ttl.Milliseconds(), Outdated: outdated}, nil
 }
 
-// AckConsumer records the versions that a consumer uses now. Without any versions it is a
-// heartbeat.
+// AckConsumer records the secret versions that a consumer now uses. A request that lists no
+// versions is a heartbeat.
 func (s *Service) AckConsumer(
 	ctx context.Context, req *hizov1.AckConsumerRequest,
 ) (*hizov1.AckConsumerResponse, error) {
@@ -143,9 +144,10 @@ func (s *Service) AckConsumer(
 	return out, nil
 }
 
-// handleHeartbeat queues a heartbeat. It requires the same permissions as any acknowledgment, but
-// heartbeats are committed in batches with one audit record. A leader change loses the queued ones.
-// That is harmless, because a consumer sends several heartbeats per TTL.
+// handleHeartbeat queues a consumer's heartbeat. A heartbeat requires the same permissions as any
+// other AckConsumer call. Heartbeats are committed in batches, with one audit record per batch. A
+// leader change loses the queued heartbeats, which is harmless because a consumer sends several per
+// TTL.
 func (s *Service) handleHeartbeat(
 	ctx context.Context, id string, noted []*hizov1.ConsumerUse,
 ) (*hizov1.AckConsumerResponse, error) {
@@ -173,7 +175,8 @@ func (s *Service) handleHeartbeat(
 		return nil, err
 	}
 	s.notes.set(res.Caller.Name, id, noted)
-	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 { // committing more often would gain nothing
+	// Queue the heartbeat only if a fifth of the TTL has passed since the last committed one.
+	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 {
 		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
 	}
 	return &hizov1.AckConsumerResponse{ExpiresUnixMs: have[0].Expires}, nil
@@ -191,12 +194,14 @@ func (b *heartbeats) add(c fsm.ConsumerName) {
 	if b.pending == nil {
 		b.pending = make(map[fsm.ConsumerName]bool)
 	}
-	if len(b.pending) < 2*fsm.MaxConsumers { // leave room for all consumers, plus as many that unregistered after a heartbeat
+	// Allow twice the maximum number of consumers, because the queue may also hold consumers that
+	// have since unregistered.
+	if len(b.pending) < 2*fsm.MaxConsumers {
 		b.pending[c] = true
 	}
 }
 
-// take removes and returns as many heartbeats as fit in one command.
+// take removes and returns as many heartbeats as fit in one Raft command.
 func (b *heartbeats) take() []fsm.ConsumerName {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -237,7 +242,7 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 			Detail: fmt.Sprintf("heartbeats of %d consumers", len(seen)), Count: uint32(len(seen)),
 		}, &fsm.ConsumerHeartbeats{Consumers: seen})
 		if _, lost := errors.AsType[*cluster.NotLeaderError](err); lost {
-			continue // the consumers send their next heartbeats to the new leader
+			continue // no longer the leader: drop the heartbeats, since consumers will send new ones
 		}
 		if err != nil {
 			s.log.Warn("heartbeats of consumers were not recorded", "consumers", len(seen), "error", err)
@@ -261,8 +266,9 @@ func (s *Service) LeaveConsumer(
 			if a.Caller.Principal.Kind != name.KindUser {
 				return nil
 			}
-			// Let users unregister even after losing access to the pipeline. Otherwise rotations
-			// would keep waiting for this consumer.
+			// Let a user unregister their consumer even after they have lost access to the
+			// pipeline. Otherwise secret rotations would keep waiting for this consumer to switch
+			// versions.
 			a.Subjects[0].Granted = a.Entitled
 			_, err := a.CallerRun()
 			return err
@@ -295,7 +301,7 @@ func (s *Service) ListConsumers(
 		return nil, apierror.Invalid("after", "this is not the field \"next\" of an earlier page")
 	}
 	if !req.GetPrefix() && path != "" {
-		path += "\x00" // matches no longer path
+		path += "\x00" // the terminator makes the prefix search match only this exact path
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{{Action: policy.ConsumerList, Resource: policy.Vault(vault), Name: vault}},

@@ -11,7 +11,7 @@ import (
 
 // Cursors are opaque to clients. Their format is:
 //
-//	base64url( format(1) be64(epoch) be64(index) be32(ordinal) be32(CRC-32C of the cluster's id and of all before) )
+//	base64url( format(1) be64(history) be64(index) be32(ordinal) be32(CRC-32C of cluster id + preceding bytes) )
 //
 // The checksum detects corruption and cursors from another cluster. It is not a security measure: a
 // cursor grants nothing, and a forged one only selects a position in the log.

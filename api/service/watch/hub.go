@@ -9,9 +9,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hub reads this node's events once for all watches, and keeps the newest in memory. A watch that
-// is further behind reads from the store. The hub has no per-watch queues; it only wakes the
-// watches that an event matches (wake.go).
+// hub reads this node's events from the store on behalf of all watches, and keeps the newest events
+// in a ring buffer. There are no per-watch queues. The hub only wakes the watches that an event
+// matches (wake.go), and they then read from the buffer. A watch that has fallen too far behind
+// reads from the store instead.
 type hub struct {
 	store *fsm.Store
 
@@ -19,7 +20,7 @@ type hub struct {
 	ring    []fsm.Event
 	from    fsm.Cursor    // cursor just before the first event in the ring
 	to      fsm.Cursor    // cursor of the last event in the ring
-	count   atomic.Uint64 // number of events and resyncs so far; may be read without mu
+	count   atomic.Uint64 // incremented for each event and each gap in the events; may be read without mu
 	all     map[*subscriber]struct{}
 	byTopic map[topic]map[*subscriber]struct{}
 }
@@ -37,7 +38,7 @@ func newHub(store *fsm.Store) *hub {
 	}
 }
 
-// follow reads events until ctx is done.
+// follow copies new events from the store to the ring buffer until ctx is done.
 func (h *hub) follow(ctx context.Context) {
 	for {
 		changed := h.store.Emitted()
@@ -53,10 +54,11 @@ func (h *hub) follow(ctx context.Context) {
 
 // step reads the next events, and reports whether there may be more.
 func (h *hub) step() bool {
-	events, next, ok := h.store.Events(h.to, hubBatch) // only this goroutine writes h.to
+	// h.to is read without the lock, because only this goroutine writes it
+	events, next, ok := h.store.Events(h.to, hubBatch)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !ok { // events were missed, after a restore or a very large burst
+	if !ok { // the store no longer has the next events (after a restore or a very large burst)
 		h.wakeEach(h.all)
 		h.count.Add(1)
 		h.ring, h.from, h.to = nil, next, next
@@ -79,8 +81,8 @@ func (h *hub) step() bool {
 }
 
 // read returns up to hubBatch events after a cursor, and the cursor to resume from. It returns
-// false if those events are gone; the watch must then resync from next. The events are shared and
-// must not be modified.
+// false if those events are no longer stored. The watch must then resync, starting at the returned
+// cursor. The events are shared and must not be modified.
 func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -98,7 +100,7 @@ func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool)
 		return events[:hubBatch:hubBatch], events[hubBatch-1].At(at.History), true
 	}
 	if h.to.Before(at) {
-		return nil, at, true // this node has not reached the cursor yet
+		return nil, at, true // the cursor is ahead of this node's newest event
 	}
 	return events[:len(events):len(events)], h.to, true
 }

@@ -209,7 +209,8 @@ func TestHubAfterRestores(t *testing.T) {
 	step(h)
 	r.want(t, 1, again...)
 
-	// A cursor from the previous history, beyond the current end, is never reached.
+	// This cursor is from before the restore, and its index is beyond the current end of the log. A
+	// reader must not wait for the log to reach it.
 	lost := fsm.Cursor{History: 0, Index: at.Index + 1000}
 	ahead := &reader{h: h, at: lost}
 	ahead.want(t, 1)
@@ -228,8 +229,8 @@ func asleep(h *hub, a alarm, topics ...topic) *subscriber {
 	return s
 }
 
-// An event wakes the matching watches, with their cursors just before the event. Other watches
-// later resume after the event without reading it.
+// An event wakes only the watches that match it, and they resume just before the event. The other
+// watches later resume after the event, without having to read it.
 func TestHubWakesByTopic(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)

@@ -15,9 +15,9 @@ import (
 // maxNotes is the maximum number of notes that the leader keeps per consumer.
 const maxNotes = 8
 
-// notes holds the consumers' explanations of why they still use an old version. Notes change often
-// and affect no decision, so they live in the leader's memory instead of the log. Consumers repeat
-// them in their heartbeats.
+// notes holds the consumers' explanations of why they still use an old version of a secret. Notes
+// are informational and change often, so they are kept in the leader's memory instead of the Raft
+// log. Consumers repeat them in their heartbeats.
 type notes struct {
 	mu sync.Mutex
 	of map[fsm.ConsumerName][]note
@@ -39,7 +39,8 @@ func checkNote(text string) error {
 	return nil
 }
 
-// set replaces the notes of a registered consumer with the notes in uses, if there are any.
+// set replaces the notes of a registered consumer with those in the `uses` argument. If that
+// argument contains no notes, the old notes are kept.
 func (n *notes) set(principal, id string, uses []*hizov1.ConsumerUse) {
 	var list []note
 	for _, u := range uses {

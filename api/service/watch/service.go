@@ -1,6 +1,6 @@
-// Package watch implements WatchService, which streams changes of secrets to clients, and registers
-// consumers: which process uses which version of a secret (consumer.go). Followers serve watches
-// too.
+// Package watch implements WatchService, which streams changes of secrets to clients. It also
+// registers consumers, which record the version of a secret that each process uses (consumer.go).
+// Followers serve watches too.
 package watch
 
 import (
@@ -52,10 +52,10 @@ type Service struct {
 	hub        *hub
 	heartbeats heartbeats
 	notes      notes
-	led        atomic.Pointer[time.Time] // time at which this node last knew a leader; nil if never
+	led        atomic.Pointer[time.Time] // last time at which this node knew of a leader; nil if it never has
 }
 
-// New returns the service. The caller must start Run.
+// New returns the service. The caller must also call Run.
 func New(c Config) *Service {
 	return &Service{
 		gate:    c.Gate,
@@ -79,17 +79,19 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 const (
-	watchCheckInterval = time.Second // interval at which the service checks the time, the leader and the seal state
+	watchCheckInterval = time.Second // how often to check for expired tokens, loss of the leader, and sealing
 
-	// An idle stream sends its cursor as a heartbeat once both the time and the number of unrelated
-	// events below have passed. That keeps a reconnecting client's cursor within the hub's buffer,
-	// while streams on a quiet cluster send nothing.
+	// An idle stream sends its current cursor to the client as a heartbeat. It does so once
+	// watchBeat has elapsed and watchBeatEvents events have occurred that the stream does not
+	// match. This keeps the client's cursor recent enough to resume from the hub's buffer after a
+	// reconnect. On a quiet cluster, idle streams send nothing.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
 )
 
-// checkPeriodically checks, once for all watches, the conditions that can close a watch without a
-// state change. It runs until ctx is done.
+// checkPeriodically checks the conditions that can close a watch without any change to the store,
+// such as token expiry or loss of the leader. One loop serves all watches. It runs until ctx is
+// done.
 func (s *Service) checkPeriodically(ctx context.Context) {
 	tick := time.NewTicker(watchCheckInterval)
 	defer tick.Stop()
@@ -107,7 +109,8 @@ func (s *Service) checkPeriodically(ctx context.Context) {
 	}
 }
 
-// isLeaderless reports whether this node has known no leader for longer than an election.
+// isLeaderless reports whether this node has been without a leader for longer than
+// Limits.LeaderlessWatch. That grace period keeps watches open during a normal election.
 func (s *Service) isLeaderless() bool {
 	if _, known := s.node.Leader(); known {
 		s.led.Store(new(time.Now()))
@@ -145,7 +148,7 @@ func (w *watchFilter) topics() (topics []topic) {
 	return topics
 }
 
-// watchSecret returns the subject for watching one secret.
+// watchSecret returns the permission to check for watching one secret.
 func watchSecret(vault, path string) gate.Subject {
 	return gate.Subject{
 		Action: policy.Watch, Resource: policy.Secret(vault, path), Name: vault + "/" + path, Fallback: policy.Inject,
@@ -198,10 +201,10 @@ type watch struct {
 	at      fsm.Cursor
 	out     *sender
 	alarm   alarm
-	readSet []fsm.Read // read set of the last permission check
-	sentSet []fsm.Read // read set at the time of the last sendPosition
-	wokenAt time.Time  // when a change to the read set last woke the stream
-	own     string     // the caller's pipeline as VAULT/NAME, as of the last check
+	readSet []fsm.Read // store objects that the last permission check depended on
+	sentSet []fsm.Read // value of readSet when sendPosition last ran
+	wokenAt time.Time  // when a change to an object in readSet last woke the stream
+	own     string     // the caller's pipeline (VAULT/NAME) at the last permission check
 }
 
 // Watch streams events until the caller loses the permission to see them.
@@ -216,7 +219,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	ctx := stream.Context()
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
 	leave := func() {}
-	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // runs after authorization, before the audit record
+	// count the stream against the limits once it is authorized
+	open.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		leave()
 		var err error
 		leave, err = s.streams.enter(a.Caller.Name, watchSize(req))
@@ -233,7 +237,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 			_, err := a.CallerRun()
 			own = a.PipelineName()
 			a.Entitled = own != ""
-			// Only users need the pipeline's grant here; workloads are always allowed.
+			// A user may watch only a pipeline that they are allowed to run. A workload may always
+			// watch its own pipeline, so Granted is set only for users.
 			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser
 			return err
 		}
@@ -248,7 +253,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	k := &watch{
 		watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch),
 	}
-	// the first heartbeat is sent even without events, to confirm the client's cursor
+	// Schedule a first heartbeat, which confirms the client's cursor even if no events occur.
 	k.alarm.beatTime = time.Now().Add(watchBeat)
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
@@ -259,7 +264,9 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 
 // begin finds the cursor that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	if cursor == "" || k.injectable { // permissions may have changed since the cursor, so injectable watches resync
+	// A watch of all injectable secrets ignores the client's cursor and starts over, because the
+	// set of secrets that the caller may inject could have changed in the meantime.
+	if cursor == "" || k.injectable {
 		k.at = k.result.Store.EventsEnd()
 		return k.sendPosition(ctx, cursor != "")
 	}
@@ -269,7 +276,7 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	}
 	k.at = at
 	if at.History != k.result.Store.EventsEnd().History {
-		return nil // the first read triggers a resync
+		return nil // the event history was replaced (as by a restore), so run will resync the client
 	}
 	wait, cancel := context.WithTimeout(ctx, watchCheckInterval)
 	defer cancel()
@@ -325,13 +332,13 @@ func (k *watch) run(ctx context.Context) error {
 	}
 }
 
-// sleep waits until there is something to send, or permissions must be rechecked. See hub.sleep for
-// count.
+// sleep waits until there is something to send, or permissions must be rechecked. The count
+// argument is the value of hub.count before the watch last read events.
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
 	if time.Since(k.wokenAt) < watchCheckInterval {
-		// defer to the next periodic check, so that a burst of policy changes wakes each watch only
-		// once
+		// The watch was woken recently, so leave the recheck to the next periodic check. A burst of
+		// policy changes then wakes each watch only once.
 		k.alarm.recheck = 0
 	} else {
 		var stop func()
@@ -358,8 +365,8 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 	return k.out.send(m)
 }
 
-// sendPosition sends the current versions of the watched secrets. The cursor is taken earlier, so a
-// change in between is also sent as an event.
+// sendPosition sends the current versions of the watched secrets. The stream's cursor was set
+// before these versions are read, so any concurrent change is still sent later as an event.
 func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 	p := &hizov1.WatchResponse_Position{Resync: resync}
 	for _, t := range k.subjects {
@@ -371,7 +378,9 @@ func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 			})
 		}
 	}
-	if _, err := k.filterEvents(ctx, nil); err != nil { // check permissions after reading, as for events
+	// Check permissions only after reading the versions, so that the check sees any revocation that
+	// preceded them.
+	if _, err := k.filterEvents(ctx, nil); err != nil {
 		return err
 	}
 	k.sentSet = k.readSet
@@ -411,7 +420,8 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if e.Kind != fsm.EventPipelineChanged {
 			return false, nil
 		}
-		// The stream also reports that the caller no longer runs the pipeline.
+		// Match the caller's previous pipeline too, so that the caller learns when it was removed
+		// from that pipeline.
 		before, changed := k.own, e.Vault+"/"+e.Path
 		k.own = a.PipelineName()
 		return changed == before || changed == k.own, nil
@@ -421,7 +431,7 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		return grant.MayInject(a, e.Vault, e.Path)
 	}
 	if secret && len(k.exact) > 0 && k.exact[e.Vault+"/"+e.Path] {
-		return true, nil // already authorized by Recheck
+		return true, nil // filterEvents has already rechecked the permission for exact paths
 	}
 	for _, p := range k.prefixes {
 		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {
@@ -430,7 +440,8 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if !secret {
 			return true, nil
 		}
-		// The permission to watch a vault does not cover secrets that a policy hides.
+		// Check each secret, because a policy may hide it even from a caller who may watch its
+		// vault.
 		return a.Allows(watchSecret(e.Vault, e.Path))
 	}
 	return false, nil
@@ -442,8 +453,8 @@ var eventText = map[fsm.EventKind]string{
 	fsm.EventLeaseRevoked: "lease-revoked", fsm.EventPipelineChanged: "pipeline-changed",
 }
 
-// sender sends on a stream from a goroutine of its own, so that the handler can close the stream of
-// a client that does not read. It holds one message.
+// sender sends on a stream from a separate goroutine, so that the handler can close the stream if
+// the client stops reading. It buffers at most one message.
 type sender struct {
 	ctx   context.Context
 	next  chan *hizov1.WatchResponse
@@ -468,8 +479,8 @@ func newSender(
 	return s
 }
 
-// send blocks until gRPC has accepted the message. It fails if the client does not read within the
-// limit.
+// send blocks until gRPC has accepted the message. It fails if that takes longer than s.limit,
+// which means that the client is not reading.
 func (s *sender) send(m *hizov1.WatchResponse) error {
 	select {
 	case s.next <- m:
@@ -500,7 +511,8 @@ type streams struct {
 	by     map[string]int
 }
 
-// maxWatchBytes bounds the memory of all watches of a node. One principal gets a quarter.
+// maxWatchBytes limits the memory of all watches on a node. A single principal may use at most a
+// quarter of it.
 const maxWatchBytes = 192 << 20
 
 // watchSize estimates the memory of a watch: its stream, and several copies of each path.

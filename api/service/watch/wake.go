@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// topic is a class of events that wakes a watch. It may cover more events than the watch sends, but
-// never fewer.
+// topic is a class of events that wakes a watch. A watch's topics must cover every event that the
+// watch sends, and may cover others too.
 type topic struct {
 	kind        topicKind
 	vault, path string
@@ -18,11 +18,12 @@ type topicKind uint8
 const (
 	topicPath topicKind = iota
 	topicPrefix
-	topicPipelines // changes to any pipeline, since any may be assigned to the caller
+	topicPipelines // changes to any pipeline, since a change could add the caller to that pipeline
 	topicAll
 )
 
-// subscriber is the hub's record of a watch. The fields asleep, at and alarm are guarded by hub.mu.
+// subscriber is the hub's record of a watch. The `asleep`, `at` and `alarm` fields are guarded by
+// hub.mu.
 type subscriber struct {
 	topics []topic
 	woken  chan struct{}
@@ -36,16 +37,17 @@ type subscriber struct {
 type alarm struct {
 	recheck int64 // cluster time, in Unix milliseconds, at which permissions must be rechecked
 
-	// A heartbeat is due once both beatTime and beatCount are reached.
+	// A heartbeat is due once beatTime has passed and hub.count has reached beatCount.
 	beatTime  time.Time
-	beatCount uint64 // threshold for hub.count
+	beatCount uint64
 }
 
 func (a *alarm) beatDue(now time.Time, count uint64) bool {
 	return count >= a.beatCount && !now.Before(a.beatTime)
 }
 
-// subscribe adds a watch, initially awake. The caller must call unsubscribe.
+// subscribe registers a watch with the hub. The watch starts out awake. The caller must call
+// unsubscribe when the watch closes.
 func (h *hub) subscribe(topics []topic) *subscriber {
 	s := &subscriber{topics: topics, woken: make(chan struct{}, 1)}
 	h.mu.Lock()
@@ -83,8 +85,8 @@ func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
 	}
 }
 
-// resume returns the cursor from which a watch continues. It skips the unrelated events that
-// arrived while the watch slept.
+// resume marks a watch as awake, and returns the cursor to continue from. The cursor skips the
+// non-matching events that arrived while the watch was asleep.
 func (h *hub) resume(s *subscriber) fsm.Cursor {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -106,7 +108,7 @@ func (h *hub) wake(s *subscriber) {
 		s.at = h.to
 	}
 	s.asleep = false
-	s.woken <- struct{}{} // never blocks: one value per sleep, and resume drains it
+	s.woken <- struct{}{} // never blocks: each sleep sends at most one value, which resume drains
 }
 
 func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
@@ -115,8 +117,8 @@ func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
 	}
 }
 
-// wakeFor wakes the watches that an event matches. h.mu must be held, and h.to must still precede
-// the event.
+// wakeFor wakes the watches that an event matches. The caller must hold h.mu, and must not have
+// advanced h.to past the event yet.
 func (h *hub) wakeFor(e *fsm.Event) {
 	h.wakeEach(h.byTopic[topic{topicPath, e.Vault, e.Path}])
 	for n := range len(e.Path) + 1 {

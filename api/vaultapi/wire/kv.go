@@ -37,8 +37,9 @@ func (v Version) json() versionJSON {
 	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
-// Secret returns the response to a read. The fields in jsonFields hold JSON text, or no bytes for
-// null; the others are strings. It returns an error that names a field that is not UTF-8.
+// Secret returns the response to a read. The fields named in jsonFields hold JSON text, or are
+// empty for null. All other fields are strings. If a field is not valid UTF-8, Secret returns an
+// error that names the field.
 func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response, error) {
 	data := make(Object, len(fields))
 	for field, value := range fields {
@@ -73,7 +74,8 @@ func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 }
 
 // Gone returns the response to a read of a deleted or destroyed version: a 404 with the version's
-// metadata. Version 0 means the current version. For any other version, Gone returns nil.
+// metadata. It returns nil if the version is neither deleted nor destroyed. A number of 0 means the
+// current version.
 func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	for _, v := range versionsIn(secret) {
 		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {
@@ -110,7 +112,7 @@ func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	data := Config()
 	data["current_version"], data["oldest_version"] = last.Number, first.Number
 	if first.Number == 1 {
-		data["oldest_version"] = 0 // Vault also reports 0 until it has pruned a version
+		data["oldest_version"] = 0 // Vault reports 0 as long as version 1 still exists
 	}
 	data["created_time"] = Time(min(first.Created, cmp.Or(noted.GetCreatedUnix(), first.Created)))
 	data["updated_time"] = Time(max(last.Created, noted.GetUpdatedUnix()))

@@ -17,8 +17,8 @@ const MountsPath = "sys/internal/ui/mounts/"
 
 // Request is a parsed request to Vault's HTTP API.
 type Request struct {
-	Verb  string // the HTTP method; PUT is POST, and GET with ?list=true is MethodList
-	Path  string // URL path below /v1/, decoded once, without a trailing slash
+	Verb  string // HTTP method; PUT is reported as POST, and GET with ?list=true as MethodList
+	Path  string // URL-decoded path below /v1/, without a trailing slash
 	Query url.Values
 }
 
@@ -41,7 +41,7 @@ func Parse(r *http.Request) (Request, error) {
 		return Request{}, Invalid("the query names version or list twice")
 	}
 	if query.Get("help") != "" {
-		return Request{}, Invalid("there is no help here: read docs/vault.md")
+		return Request{}, Invalid("help is not supported: read docs/vault.md")
 	}
 	verb := r.Method
 	if verb == http.MethodPut {
@@ -56,7 +56,8 @@ func Parse(r *http.Request) (Request, error) {
 			verb = MethodList
 		}
 	}
-	if verb == MethodList || strings.HasPrefix(path, MountsPath) { // `vault kv list` asks for the mount of a folder
+	// these paths may name a folder, so allow a trailing slash
+	if verb == MethodList || strings.HasPrefix(path, MountsPath) {
 		path = strings.TrimSuffix(path, "/")
 	}
 	for segment := range strings.SplitSeq(path, "/") {
@@ -84,8 +85,10 @@ func checkHeaders(header http.Header) error {
 	return nil
 }
 
-// KV splits a path such as ml/data/db/main. kind is data, metadata, delete, undelete, destroy or
-// config. path is empty only for config, and for a list of the whole vault.
+// KV splits a KV API path such as ml/data/db/main into the vault ("ml"), the kind of endpoint
+// ("data") and the secret's path ("db/main"). The kind is "data", "metadata", "delete", "undelete",
+// "destroy" or "config". The secret's path is empty only for "config", and when the whole vault is
+// listed.
 func (r Request) KV() (vault, kind, path string, err error) {
 	vault, rest, _ := strings.Cut(r.Path, "/")
 	kind, path, _ = strings.Cut(rest, "/")
@@ -105,7 +108,7 @@ func (r Request) KV() (vault, kind, path string, err error) {
 	return vault, kind, path, nil
 }
 
-// Mount returns the vault that a request below MountsPath asks about. The name is not checked.
+// Mount returns the vault named in a request to MountsPath. It does not validate the name.
 func (r Request) Mount() (vault string, ok bool) {
 	rest, ok := strings.CutPrefix(r.Path, MountsPath)
 	vault, _, _ = strings.Cut(rest, "/")

@@ -1,8 +1,8 @@
 // Package wire parses the requests of Vault's HTTP API and writes its responses. The server and the
 // agent share it.
 //
-// Stock clients decode strictly, so the JSON type of every field matters. docs/vault.md lists the
-// calls.
+// Standard Vault clients decode responses strictly, so every field must have the same JSON type as
+// in Vault. docs/vault.md lists the supported calls.
 package wire
 
 import (
@@ -20,20 +20,22 @@ import (
 // Object is a JSON object in a response.
 type Object = map[string]any
 
-// Response is Vault's response envelope. Only WriteBare responds without it.
+// Response is Vault's response envelope. All responses use it, except those sent with WriteBare.
 type Response struct {
-	Status        int      `json:"-"`          // HTTP status; 0 means 200
-	RequestID     string   `json:"request_id"` // if empty, a random ID is generated
-	LeaseID       string   `json:"lease_id"`
-	Renewable     bool     `json:"renewable"`
-	LeaseDuration int64    `json:"lease_duration"` // seconds within which template clients reread the secret
+	Status    int    `json:"-"`          // HTTP status; 0 means 200
+	RequestID string `json:"request_id"` // if empty, a random ID is generated
+	LeaseID   string `json:"lease_id"`
+	Renewable bool   `json:"renewable"`
+	// LeaseDuration tells clients that render templates how many seconds to wait before reading the
+	// secret again.
+	LeaseDuration int64    `json:"lease_duration"`
 	Data          any      `json:"data"`
 	WrapInfo      any      `json:"wrap_info"`
 	Warnings      []string `json:"warnings"`
 	Auth          any      `json:"auth"`
 }
 
-// Write sends a response. nil sends 204 without a body.
+// Write sends a response. A nil response is sent as a 204 without a body.
 func Write(w http.ResponseWriter, a *Response) {
 	if a == nil {
 		setHeaders(w)
@@ -64,15 +66,17 @@ func WriteBare(w http.ResponseWriter, status int, value any) {
 }
 
 func setHeaders(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", "application/json") // no charset, because the hvac client compares the whole header
+	// no charset: hvac, the Python Vault client, expects exactly this value
+	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 }
 
-// Error is an error with its HTTP status. The message never quotes a value.
+// Error is an error with its HTTP status. The message never contains a secret value.
 type Error struct {
-	Status     int
-	Message    string        // if empty, the error list is empty, which is how Vault reports a missing secret
+	Status int
+	// if empty, the response has "errors": [], which is how Vault reports a missing secret
+	Message    string
 	RetryAfter time.Duration // Retry-After header of a 429 response
 }
 
@@ -108,7 +112,8 @@ func WrongVerb() *Error {
 	return Errorf(http.StatusMethodNotAllowed, "unsupported operation: docs/vault.md lists the methods of each path")
 }
 
-// WriteError sends an *Error. Any other error is a 500 that does not show its text.
+// WriteError sends an error response. If err is not an *Error, the response is a 500 that omits the
+// error's text.
 func WriteError(w http.ResponseWriter, err error) {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
@@ -116,7 +121,8 @@ func WriteError(w http.ResponseWriter, err error) {
 	}
 	list := []string{}
 	if why, ok := strings.CutPrefix(e.Message, "permission denied: "); ok {
-		list = append(list, "permission denied", why) // a separate entry, because some clients compare whole entries
+		// some clients look for an entry that is exactly "permission denied"
+		list = append(list, "permission denied", why)
 	} else if e.Message != "" {
 		list = append(list, e.Message)
 	}

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// The Vault release that Hizo reports. Clients compare it as SemVer to choose their calls.
+// The HashiCorp Vault release that Hizo reports as its version. Clients parse it as a semantic
+// version to decide which API calls they can use.
 const (
 	apiVersion = "1.15.0+hizo"
 	apiDate    = "2023-09-27T00:00:00Z"

@@ -41,7 +41,8 @@ func (t Token) Lookup(now time.Time) *Response {
 // not expire".
 func (t Token) ttl(now time.Time) int64 { return max(1, t.Expires-now.Unix()) }
 
-// accessor returns an identifier of the token that grants no access.
+// accessor returns the token's accessor, which is Vault's term for a token identifier that cannot
+// be used to authenticate.
 func (t Token) accessor() string {
 	sum := sha256.Sum256([]byte("hizo accessor\x00" + t.Text))
 	return hex.EncodeToString(sum[:12])

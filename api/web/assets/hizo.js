@@ -128,7 +128,7 @@ function notice(node) {
 
 // ---- The session ----
 
-let expires = Number(root.dataset.expires ?? 0); // Unix seconds; 0: nobody is logged in
+let expires = Number(root.dataset.expires ?? 0); // Unix seconds; 0: the caller is unauthenticated
 let sessionState = "good";
 
 // learn updates the clock skew and the session expiry from a reply.
@@ -166,7 +166,7 @@ async function ask(address, body) {
     });
     if (response.ok) return learn(await response.json());
     const again = response.status >= 500 || response.status === 429;
-    return { again, problem: `The node has refused the request (status ${response.status}). Try the command line.` };
+    return { again, problem: `The node has rejected the request (status ${response.status}). Try the command line.` };
   } catch {
     return { again: true, problem: "No node responds." };
   }

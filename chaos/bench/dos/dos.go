@@ -16,9 +16,9 @@ import (
 
 // Thresholds that the measurements must meet.
 const (
-	minThroughput = 0.8     // fraction of an authenticated client's normal throughput
-	maxSlowdown   = 4       // multiple of the client's normal p99 latency
-	maxMemory     = 1 << 30 // a node's memory limit in deploy/kubernetes, in bytes
+	minThroughput = 0.8     // throughput under attack, as a fraction of the client's normal throughput
+	maxSlowdown   = 4       // p99 latency under attack, as a multiple of the client's normal p99
+	maxMemory     = 1 << 30 // in bytes; the memory limit of a node in deploy/kubernetes
 	maxGrowth     = 50e6    // audit log growth in bytes per day
 )
 

@@ -15,15 +15,18 @@ import (
 )
 
 const (
-	callers = 64                     // concurrent calls of the authenticated client
-	window  = 500 * time.Millisecond // duration of half a round; short, so background load affects both halves equally
+	callers = 64 // concurrent calls of the authenticated client
+	// window is how long the client is measured at a time. Each round has one window with the
+	// attack aimed at a dummy server, and one with it aimed at the nodes. Windows are short, so
+	// that background load affects both equally.
+	window = 500 * time.Millisecond
 )
 
 // measureAttack measures one attack and prints its line of the table.
 func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute+time.Duration(rounds)*2*window)
 	defer cancel()
-	if _, err := c.Restart(ctx); err != nil { // the restart makes the nodes forget earlier attackers
+	if _, err := c.Restart(ctx); err != nil { // restart, so that the nodes forget earlier attackers
 		return err
 	}
 	var failures []error
@@ -86,7 +89,8 @@ func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) 
 	return errors.Join(failures...)
 }
 
-// reveal calls Reveal in a closed loop for one window, and returns the latency of each call.
+// reveal calls Reveal back to back from several goroutines for the duration of window. It returns
+// the latency of each call.
 func reveal(ctx context.Context, c *testbed.Cluster) ([]time.Duration, error) {
 	var wg sync.WaitGroup
 	var took [callers][]time.Duration
@@ -118,7 +122,7 @@ func logIn(ctx context.Context, c *testbed.Cluster) error {
 	return nil
 }
 
-// sealAndUnseal seals the cluster and unseals it with the operators' shares, each sent from a new
+// sealAndUnseal seals the cluster and unseals it with the key holders' shares, each sent from a new
 // address.
 func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Cluster().Seal(ctx, &hizov1.SealRequest{}); err != nil {
@@ -135,12 +139,12 @@ func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 		return err
 	}
 	for _, share := range c.Shares[:testbed.Threshold] {
-		operator, err := c.NewExternalClient()
+		keyHolder, err := c.NewExternalClient()
 		if err != nil {
 			return err
 		}
-		defer operator.Close()
-		node, err := operator.Node(c.Nodes[0].ClientAddr())
+		defer keyHolder.Close()
+		node, err := keyHolder.Node(c.Nodes[0].ClientAddr())
 		if err != nil {
 			return err
 		}
@@ -152,13 +156,13 @@ func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// growth measures how much the audit log grows while no other clients are active and each
-// flood.Origin attacks for d/2. It measures the size of an export, which is text and therefore
-// larger than what a node stores.
+// growth measures how much the audit log grows under attack, with no other clients active. The
+// attack runs for d/2 from each flood.Origin. Growth is measured on a text export of the log, which
+// is larger than what a node stores.
 func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+2*time.Minute)
 	defer cancel()
-	if _, err := c.Restart(ctx); err != nil { // the restart makes the nodes forget earlier attackers
+	if _, err := c.Restart(ctx); err != nil { // restart, so that the nodes forget earlier attackers
 		return err
 	}
 	from, err := signAuditLog(ctx, c)
@@ -166,8 +170,9 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 		return err
 	}
 	for _, origin := range origins {
-		// The handshake flood leaves few connections for the other attacks. The false-logins attack
-		// therefore also runs alone, which produces more kinds of audit records.
+		// Run the false-logins attack on its own as well, because it then produces more kinds of
+		// audit records. When all attacks run together, the handshake flood crowds out most login
+		// attempts.
 		for _, attack := range []string{"false-logins", allAttacks} {
 			part, cancel := context.WithTimeout(ctx, d/4)
 			role{Origin: origin, Attack: attack, Port: testbed.ClientPort}.attacker().Run(part)

@@ -51,8 +51,9 @@ func runRole(ctx context.Context, text string) error {
 	return nil
 }
 
-// runDummy runs the baseline server, which closes every connection immediately. Comparing a node
-// with it isolates the work that the node does for an attacker.
+// runDummy runs the baseline server, which closes every connection immediately. Attacking this
+// server shows how much the attacker's own load slows the machine. Any further slowdown when a node
+// is attacked comes from that node's work.
 func runDummy() error {
 	l, err := net.Listen("tcp", fmt.Sprint(":", dummyPort))
 	for err == nil {
@@ -83,7 +84,8 @@ func start(r role, prefix ...string) (*process, error) {
 	return &process{Cmd: cmd}, cmd.Start()
 }
 
-// during lets the process run while f runs, and pauses it afterwards. Its connections stay open.
+// during resumes the process, calls f, and then suspends the process again. The process's
+// connections stay open while it is suspended.
 func (p *process) during(f func()) {
 	begun := time.Now()
 	_ = p.Process.Signal(syscall.SIGCONT)

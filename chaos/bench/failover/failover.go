@@ -1,5 +1,6 @@
-// Package failover measures how long clients cannot write when the leader of three nodes is killed
-// or transfers leadership. docs/failover.md describes the method, and -out updates its results.
+// Package failover measures how long clients cannot write when the leader of a three-node cluster
+// is killed or transfers leadership. docs/failover.md describes the method. The -out flag updates
+// the results in that file.
 package failover
 
 import (
@@ -41,7 +42,7 @@ func Run(ctx context.Context, args []string) error {
 // kind is one way to take leadership away from the leader.
 type kind struct {
 	id, name string
-	sig      syscall.Signal // signal for the leader; 0 means a leadership transfer instead
+	sig      syscall.Signal // signal sent to the leader; 0 means a leadership transfer instead
 	aim      time.Duration
 	bucket   time.Duration // bucket width of the histogram
 }

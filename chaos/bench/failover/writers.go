@@ -25,12 +25,13 @@ type writers struct {
 	trial   *trial
 }
 
-// trial holds the measurements of one leader change. It begins when the leader is killed or told to
-// transfer leadership. It ends when every writer has completed a write that it began after the
-// leader was gone, because earlier responses may come from the old leader.
+// trial holds the measurements of one leader change. A trial begins when the leader is killed or
+// told to transfer leadership. It ends when every writer has completed a write that started after
+// the old leader was gone. Earlier writes do not count, because the old leader may have served
+// them.
 type trial struct {
-	from, gone time.Time     // start of the trial, and end of the old leadership (zero until then)
-	last       time.Time     // time of the newest acknowledgement of a write that began after from
+	from, gone time.Time     // when the trial began, and when the old leader was gone (zero until then)
+	last       time.Time     // latest acknowledgment of any write that began during the trial
 	gap        time.Duration // longest interval without an acknowledged write
 	stall      time.Duration // latency of the slowest write
 	done       []bool        // whether each writer has completed the trial
@@ -74,8 +75,8 @@ func (w *writers) beginTrial() *trial {
 	return w.trial
 }
 
-// awaitTrial waits until the trial is complete. gone is the time at which the old leader stopped
-// leading.
+// awaitTrial waits until the trial is complete. The `gone` argument is the time at which the old
+// leader lost leadership.
 func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration, err error) {
 	w.mu.Lock()
 	t.gone = gone
@@ -91,8 +92,8 @@ func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration
 }
 
 func (w *writers) run(ctx context.Context, i int) {
-	// Do not use Cluster.Client: it shortens the attempt timeout, and this scenario measures the
-	// default.
+	// Do not use testbed's Cluster.Client, which shortens the client's per-attempt timeout. This
+	// benchmark must measure a client with default settings.
 	c, err := client.New(client.Config{Addrs: w.c.Addrs(), CA: w.c.CA, Token: client.Token(w.c.Token())})
 	if err != nil {
 		w.failed[i] = err

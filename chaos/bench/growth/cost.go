@@ -30,8 +30,8 @@ func (b *bench) reveal(ctx context.Context, i int) error {
 	return err
 }
 
-// callDuring calls do repeatedly while work runs, at intervals of at least pause. It returns the
-// latency of each call in milliseconds.
+// callDuring runs the `work` function, and meanwhile calls `do` repeatedly, at most once per pause.
+// It returns the latency of each `do` call in milliseconds.
 func callDuring(ctx context.Context, pause time.Duration, do call, work func() error) (took []float64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- work() }()
@@ -85,7 +85,7 @@ func (b *bench) cost(ctx context.Context, name string, n, concurrency int, do ca
 		}
 	}
 	b.add(figure{name: name + ": CPU time", unit: "µs", value: harness.Quantile(c.micros, 0.5), compared: true})
-	// Values below 4 KiB, the size of an SSTable block, are rounded up for the comparison.
+	// When the two clusters are compared, values below 4 KiB (one SSTable block) count as 4 KiB.
 	b.add(figure{
 		name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4,
 	})

@@ -1,6 +1,6 @@
-// Package growth compares a cluster that has a small audit log with one that has a large log, and
-// fails if an operation costs more than twice as much in the latter. It needs about 20 GB of disk.
-// docs/sizing.md has the results.
+// Package growth compares two clusters, one with a small audit log and one with a large log. It
+// fails if an operation costs more than twice as much with the large log. It needs about 20 GB of
+// disk. docs/sizing.md has the results.
 package growth
 
 import (
@@ -43,8 +43,8 @@ func Run(ctx context.Context, args []string) error {
 type figure struct {
 	name, unit string
 	value      float64
-	compared   bool    // whether the large cluster's value is limited to twice the small cluster's
-	least      float64 // floor to which smaller values are raised for the comparison
+	compared   bool    // if set, the large cluster's value must not exceed twice the small cluster's
+	least      float64 // when the clusters are compared, smaller values count as this value
 	most       float64 // upper limit for the large cluster; 0 means none
 }
 
@@ -99,7 +99,7 @@ func (b *bench) add(f figure) {
 }
 
 func measure(ctx context.Context, o options, hizod string, records int) ([]figure, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Hour) // the lifetime of the administrator's token
+	ctx, cancel := context.WithTimeout(ctx, time.Hour) // the administrator's token expires after an hour
 	defer cancel()
 	defer testbed.RemoveNetwork(o.Nodes)
 	o.Hizod = hizod

@@ -23,9 +23,9 @@ import (
 
 const secrets = 20_000
 
-// populate writes the secrets and stops the cluster. It then applies reveal records directly to the
-// leader's state until the audit log has b.records records, and restarts all nodes from a snapshot
-// of that state.
+// populate writes the secrets and grows the audit log to b.records records. For speed, it stops the
+// cluster and applies Reveal audit records directly to the leader's state. It then restarts all
+// nodes from a snapshot of that state.
 func (b *bench) populate(ctx context.Context) error {
 	if _, err := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		return err
@@ -43,7 +43,9 @@ func (b *bench) populate(ctx context.Context) error {
 		voters.Servers = append(voters.Servers, raft.Server{
 			ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name),
 		})
-		if n != leader { // stop the leader last, so no node has signed records that it has not applied
+		// Stop the followers first. Otherwise a follower could sign audit records that are missing
+		// from the leader's state, which all nodes are restarted from.
+		if n != leader {
 			err = errors.Join(err, n.Stop(syscall.SIGKILL))
 		}
 	}
@@ -71,7 +73,7 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 		return err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
-	var entry fsm.Entry // the real reveal records, to be applied repeatedly
+	var entry fsm.Entry // copies of the log's Reveal records; applied repeatedly to grow the log
 	for r, err := range store.AuditRecords(0, store.AuditSize()) {
 		if err != nil {
 			return err
@@ -115,8 +117,8 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 	return point.Persist(sink)
 }
 
-// clone copies the directory from to the path to, replacing what is there. SSTables are
-// hard-linked, because they are immutable.
+// clone copies a directory, replacing anything at the destination. SSTables are hard-linked instead
+// of copied, because they are immutable.
 func clone(from, to string) error {
 	if err := os.RemoveAll(to); err != nil {
 		return err

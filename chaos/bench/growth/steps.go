@@ -32,13 +32,14 @@ func (b *bench) calls(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
 }
 
-// watches measures the cost of puts while the leader serves, alternately, 10 and 2,000 watches of
-// unrelated secrets. A machine's speed drifts by more than the allowed 10% difference, so the
-// leader's CPU time is normalized by that of a follower, which applies the same puts and serves no
-// watches.
+// watches measures the cost of puts while the leader alternately serves 10 and 2,000 watches of
+// unrelated secrets. The two costs must be within 10% of each other, but a machine's speed drifts
+// by more than that. To cancel the drift, the leader's CPU time is divided by that of a follower,
+// which applies the same puts and serves no watches.
 func (b *bench) watches(ctx context.Context) error {
 	var tokens []string
-	for _, name := range []string{"w1", "w2", "w3", "w4"} { // several principals, because each has a watch limit
+	// use several users, because the number of watches per user is limited
+	for _, name := range []string{"w1", "w2", "w3", "w4"} {
 		password := []byte(b.Password)
 		_, err1 := b.Admin.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: name, Password: password})
 		_, err2 := b.Admin.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: name})
@@ -91,8 +92,8 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 		}
 		return err
 	})
-	// The first batch of puts is a warm-up that lets the leader's heap size settle. Each batch is
-	// longer than a GC cycle.
+	// The first batch of puts is a warm-up that lets the leader's heap size settle. Only the second
+	// batch is measured. Each batch is long enough to include a garbage collection.
 	return errors.Join(err, harness.Repeat(ctx, 17_000, 64, b.put), b.round(ctx, c, 17_000, 64, b.put))
 }
 
@@ -120,8 +121,8 @@ func (b *bench) audit(ctx context.Context) error {
 			}
 		}
 	}
-	// Measure the call that `hizo audit verify --state` makes. Running the command would first
-	// verify the whole log, which takes minutes.
+	// Measure only the RPC that `hizo audit verify --state` makes. The command itself would first
+	// have to verify the whole log, which takes minutes.
 	verify := func(ctx context.Context, _ int) error {
 		_, err := b.ExportSize(ctx, verified)
 		return err
@@ -226,8 +227,8 @@ func (b *bench) policies(ctx context.Context) error {
 	return err
 }
 
-// leak compares the leader's memory after 10 and after 10,000 policy puts. It writes secrets first,
-// to fill the database's fixed-size buffers.
+// leak compares the leader's memory after 10 and after 10,000 policy puts. It writes secrets first
+// to fill the database's fixed-size buffers, which would otherwise look like a leak.
 func (b *bench) leak(ctx context.Context) error {
 	if _, err := b.Restart(ctx); err != nil {
 		return err

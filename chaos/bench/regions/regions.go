@@ -1,6 +1,7 @@
 // Package regions measures the latency of a cluster whose nodes and clients are in distant regions.
-// It fails if a single client's latency exceeds 1.5 times the round trips that the protocol needs,
-// or if leadership does not return to the preferred leader. docs/regions.md has the results.
+// The baseline is the time of the network round trips that an operation needs. The benchmark fails
+// if a single client's latency exceeds 1.5 times that baseline, or if leadership does not return to
+// the preferred leader. docs/regions.md has the results.
 package regions
 
 import (
@@ -39,11 +40,11 @@ func rtt(a, b region) time.Duration {
 	}[a][b]
 }
 
-// clientAddr returns the source address of a region's Go clients. It ends in the same byte as the
-// address of the region's node.
+// clientAddr returns the source IP address of a region's Go clients. Its last byte matches that of
+// the region's node, so that regionOf works for both.
 func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
 
-// regionOf returns the region of a node or a client. The testbed's own address is in D.
+// regionOf returns the region of a node or a client. The testbed's own address is in region D.
 func regionOf(addr netip.Addr) region { return min(region(addr.As4()[3]-1), regionD) }
 
 type bench struct {
@@ -91,7 +92,7 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	for _, n := range b.Nodes {
 		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
 			if receiver, ok := nodes[to]; ok && receiver != n.Number {
-				return 0 // the receiving node's link adds the delay
+				return 0 // traffic between nodes crosses two links; delay it only on the receiver's
 			}
 			return rtt(regionOf(from), regionOf(to)) / 2
 		})

@@ -20,7 +20,7 @@ import (
 
 const (
 	connecting = 3   // round trips to connect: TCP, TLS and HTTP/2 settings
-	limit      = 1.5 // maximum ratio of the measured latency to the protocol's round trips
+	limit      = 1.5 // maximum ratio of the measured latency to the time of the required round trips
 )
 
 // sample runs an operation once, and returns its latency.
@@ -55,8 +55,8 @@ func (b *bench) table(ctx context.Context) error {
 	return errors.Join(slow...)
 }
 
-// row measures the latencies from one region and returns a row of the table. missed has an error
-// for each result above the limit.
+// row measures the latencies from one region, and returns a row of the table. It also returns an
+// error for each result that exceeds the limit.
 func (b *bench) row(ctx context.Context, r region) (cells []string, missed []error, err error) {
 	connected, err := b.client(r, b.Addrs())
 	if err != nil {
@@ -72,8 +72,8 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// Number of connections and calls that the operation makes. Each call takes one round trip
-		// to the leader, and one from the leader to the nearest voter.
+		// The number of new connections and RPCs that the operation needs. Each RPC takes one round
+		// trip from the client to the leader, and one from the leader to the nearest voter.
 		connections, calls time.Duration
 		start              time.Duration
 		one                sample
@@ -161,8 +161,8 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 	}
 }
 
-// job returns a sample that runs a command which logs in. Each run uses a new workload, because
-// logins are rate-limited per account.
+// job returns a sample that runs a hizo command which logs in as a workload. Each run uses a new
+// workload, because logins are rate-limited per account.
 func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
 	return func() (time.Duration, error) {
 		b.workloads++
@@ -183,8 +183,8 @@ func (b *bench) job(ctx context.Context, r region, command, workloadFlag string,
 	}
 }
 
-// measureLoad runs closed-loop clients, each on its own connection. It returns the median latency
-// and the reveals per second.
+// measureLoad runs the given number of clients, each calling Reveal back to back on its own
+// connection. It returns the median latency and the calls per second.
 func (b *bench) measureLoad(ctx context.Context, r region, clients int) (time.Duration, float64, error) {
 	each, errs := make([][]time.Duration, clients), make([]error, clients)
 	var connected, done sync.WaitGroup

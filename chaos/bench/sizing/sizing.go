@@ -67,9 +67,10 @@ type bench struct {
 	out     io.Writer
 }
 
-// The simulated cluster commits one Raft entry with perEntry records every pace milliseconds, or
-// 3,200 records per second. At this rate the request IDs of all puts are still in the state at the
-// end of the run, as on a busy day.
+// The simulated cluster commits one Raft entry of 64 records (perEntry) every 20 milliseconds
+// (pace), which is 3,200 records per second. The store remembers request IDs for a limited time, to
+// detect retries. At this rate none of them expires during the run, so the store holds as many as
+// on a busy day.
 const (
 	perEntry = 64
 	pace     = 20
@@ -196,8 +197,8 @@ func (w *bench) read(int) (fsm.Command, error) {
 	return c, err
 }
 
-// sealed encrypts the private part of an audit record: 64 bytes for address, reason, request id and
-// claims.
+// sealed returns a dummy encrypted part for an audit record. Its 64 bytes stand in for the client
+// address, reason, request id and claims.
 func (w *bench) sealed() ([]byte, error) {
 	return envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64))
 }
@@ -255,7 +256,8 @@ func (w *bench) row(what string) error {
 	if err := w.store.Close(); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(filepath.Join(w.dir, "snapshots")); err != nil { // snapshots share files with the state
+	// Delete the snapshots before measuring the state directory, because they share files with it.
+	if err := os.RemoveAll(filepath.Join(w.dir, "snapshots")); err != nil {
 		return err
 	}
 	w.disk, err = size(filepath.Join(w.dir, "state"))

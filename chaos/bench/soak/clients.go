@@ -17,7 +17,7 @@ import (
 
 const (
 	vault   = "ml"
-	secrets = 1009 // a prime, so that each kind of request cycles through all secrets
+	secrets = 1009 // a prime, so that stepping through the secrets with any stride reaches all of them
 	rotated = "rotated"
 )
 
@@ -128,8 +128,8 @@ func (l *load) watch(ctx context.Context, _ int) error {
 	return errors.New("the watch ended early")
 }
 
-// export reads the audit records since the last export. That fills the database's cache, which is
-// outside of Go's heap.
+// export reads the audit records since the last export. These reads fill the database's cache, so
+// that the soak test also exercises memory outside the Go heap.
 func (l *load) export(ctx context.Context, _ int) error {
 	stream, err := l.admin.Audit().Export(ctx, &hizov1.ExportRequest{From: l.exported.Swap(l.record.Load())})
 	for err == nil {

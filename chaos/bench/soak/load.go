@@ -21,7 +21,7 @@ type load struct {
 
 	completed atomic.Int64  // number of successful requests
 	record    atomic.Uint64 // sequence number of a recent audit record
-	exported  atomic.Uint64 // value of the record field at the last export
+	exported  atomic.Uint64 // audit sequence number at which the next export starts
 	latency   readings      // request latencies, in milliseconds
 }
 
@@ -54,7 +54,8 @@ func (l *load) run(ctx context.Context, rate int) {
 	wg.Wait()
 }
 
-// repeat starts the activity at its fixed rate, and catches up after a delay.
+// repeat calls a.do at the activity's fixed rate until ctx is done. If it falls behind, it makes
+// the missed calls without pausing.
 func (a *activity) repeat(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -63,8 +64,8 @@ func (a *activity) repeat(ctx context.Context) {
 		running <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-running }()
-			// The call does not inherit the deadline of the run, so the end of the run is not
-			// counted as a failure.
+			// Do not inherit the run's deadline. The call is canceled only after ctx is done, so a
+			// call that is cut off by the end of the run never counts as a failure.
 			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
@@ -79,8 +80,8 @@ func (a *activity) repeat(ctx context.Context) {
 	}
 }
 
-// report prints the counts of each activity. It returns an error if fewer than 90 % of the planned
-// calls succeeded, because a run without its load proves nothing.
+// report prints the counts of each activity. It returns an error if fewer than 90% of the planned
+// calls succeeded, because the resource measurements are meaningful only under the full load.
 func (l *load) report(length time.Duration) (err error) {
 	fmt.Println()
 	for _, a := range l.activities {

@@ -31,7 +31,8 @@ type sample struct {
 	disk              float64
 	fast, usual, slow float64 // 10th, 50th and 99th latency percentiles
 	busy              float64 // load average of the machine, per CPU
-	unresponsive      bool    // the node did not respond; only requests, anonymous and peak are valid
+	// if set, the node did not respond, and only the requests, anonymous and peak fields are valid
+	unresponsive bool
 }
 
 const heading = "    time node  requests  anon MB  peak MB  Go MB  mapped MB  descriptors  goroutines  disk MB  p10 ms  p50 ms  p99 ms  load"
@@ -64,7 +65,7 @@ func (r *readings) take() (list []float64) {
 	return list
 }
 
-// observe takes and prints a sample in each period, until ctx ends.
+// observe takes and prints a sample in each period, until ctx is done.
 func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration) (samples []sample, err error) {
 	one, err := l.admin.Node(n.ClientAddr())
 	if err != nil {
@@ -75,8 +76,8 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		// Poll for the peak memory, because VmHWM would include mapped files. The peak from hashing
-		// a password lasts several ticks, so it is not missed.
+		// Poll for the peak memory, because the kernel's own peak (VmHWM) includes mapped files.
+		// The interval is short enough to catch the memory spike from hashing a password.
 		for tick := time.Tick(40 * time.Millisecond); wait(ctx, tick); {
 			if kib, err := n.Proc("status", "RssAnon"); err == nil {
 				memory.add(float64(kib<<10) / 1e6)
@@ -145,7 +146,8 @@ func (s *sample) read(n *testbed.Node) (leads bool, err error) {
 // with the state, count once.
 func diskUsed(dir string) (mb float64) {
 	seen := map[uint64]bool{}
-	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // the node deletes files during the walk
+	// ignore errors: the node deletes files during the walk
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
 		var stat syscall.Stat_t
 		if syscall.Lstat(path, &stat) == nil && !seen[stat.Ino] {
 			seen[stat.Ino] = true

@@ -72,8 +72,8 @@ func run(ctx context.Context, o options) error {
 	return soak(ctx, o, l)
 }
 
-// soak runs the load and evaluates the samples. An interrupted run is evaluated up to that point,
-// and fails.
+// soak runs the load and evaluates the samples. If the run is interrupted, soak evaluates the
+// samples taken so far and returns an error.
 func soak(ctx context.Context, o options, l *load) error {
 	running, stop := context.WithTimeout(ctx, o.length)
 	defer stop()
@@ -121,7 +121,7 @@ func restart(ctx context.Context, n *testbed.Node, every time.Duration) error {
 	return nil
 }
 
-// wait waits for a tick. It returns false if ctx has ended.
+// wait waits for a tick. It returns false if ctx is done.
 func wait(ctx context.Context, tick <-chan time.Time) bool {
 	select {
 	case <-ctx.Done():

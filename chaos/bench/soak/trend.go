@@ -7,15 +7,15 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// Limits of a node's anonymous memory, in MB.
+// Limits on a node's anonymous memory (RssAnon), in MB.
 const (
 	maxSteadyMB = 150
 	maxPeakMB   = 250
 )
 
 const (
-	// warmRequests is the number of requests that fill a node's caches and log. Earlier growth is
-	// ignored.
+	// warmRequests is the number of requests that it takes to fill a node's caches and log. Growth
+	// during this warm-up is ignored.
 	warmRequests = 70_000
 	minSamples   = 15
 )
@@ -24,12 +24,14 @@ const (
 type quantity struct {
 	name string
 	of   func(sample) float64
-	// The growth allowed from one third of the run to the next is the sum of the allowances noise,
-	// share and perRequest.
+	// The run is split into thirds. From one third to the next, the value may grow by the sum of
+	// the following three allowances.
 	noise      float64 // absolute allowance
 	share      float64 // allowance as a fraction of the earlier value
-	perRequest float64 // allowance per request served in between
-	waits      bool    // whether the value includes CPU wait time, so its allowance scales with the load average
+	perRequest float64 // allowance for each request served between the two thirds
+	// waits is true if the value includes time spent waiting for a CPU. If the machine's load
+	// average rises, the value may then rise in proportion.
+	waits bool
 }
 
 var quantities = []quantity{
@@ -39,12 +41,12 @@ var quantities = []quantity{
 	{name: "descriptors", of: func(s sample) float64 { return s.descriptors }, noise: 10, perRequest: 1.0 / 10_000},
 	{name: "goroutines", of: func(s sample) float64 { return s.goroutines }, noise: 10},
 	{name: "disk (MB)", of: func(s sample) float64 { return s.disk }, noise: 32, perRequest: 1500 / 1e6},
-	// Use p10: other programs on the machine delay many calls, but only a slower node delays the
-	// fastest ones.
+	// Use the 10th latency percentile, which is insensitive to other load on the machine. Other
+	// programs delay many calls, but the fastest calls slow down only if the node itself does.
 	{name: "latency, p10 (ms)", of: func(s sample) float64 { return s.fast }, noise: 2, share: 0.25, waits: true},
 }
 
-// judge returns the limits that the samples of one node violate.
+// judge checks the samples of one node, and returns a message for each limit that is exceeded.
 func judge(samples []sample) (findings []string) {
 	usual, peak := maxMemory(samples)
 	if usual >= maxSteadyMB {
@@ -72,8 +74,8 @@ func judge(samples []sample) (findings []string) {
 			}
 			return v[i+1] > allowed
 		}
-		// Require two increases in a row. A single one may only mean that the node became the
-		// leader.
+		// Report growth only if the value rose twice in a row. A single rise may only mean that the
+		// node became the leader.
 		if grew(0) && grew(1) {
 			findings = append(findings, fmt.Sprintf("trend in %s: %.4g, %.4g, %.4g", q.name, v[0], v[1], v[2]))
 		}
@@ -81,8 +83,9 @@ func judge(samples []sample) (findings []string) {
 	return findings
 }
 
-// maxMemory returns the highest median of five consecutive samples, and the highest peak. It takes
-// medians because in a short run one login can dominate a sample.
+// maxMemory returns a node's highest sustained memory use and its highest peak. Sustained use is
+// the median of five consecutive samples, because in a short run, hashing one password can inflate
+// a single sample.
 func maxMemory(samples []sample) (usual, peak float64) {
 	var all []float64
 	for _, s := range samples {
@@ -125,7 +128,8 @@ func levels(parts [][]sample, of func(sample) float64) (out []float64) {
 const summaryHeading = "| node | anonymous MB, highest median | peak MB | anonymous MB | mapped MB | descriptors | goroutines | disk MB | p10 ms |\n" +
 	"|---|--:|--:|--:|--:|--:|--:|--:|--:|\n"
 
-// summary returns a node's row of the table, with the figures that judge compares.
+// summary returns a node's row in the results table. The row shows the values that the judge
+// function checks.
 func summary(node string, samples []sample) string {
 	usual, peak := maxMemory(samples)
 	row := fmt.Sprintf("| %s | %.0f | %.0f |", node, usual, peak)

@@ -62,8 +62,8 @@ func startBao(ctx context.Context, dir string, o options) (_ *baoCluster, err er
 	return b, b.initialize(ctx, dir, addrs)
 }
 
-// isOpenBao distinguishes OpenBao, whose audit devices are set in the configuration file, from
-// Vault, which uses the API.
+// isOpenBao reports whether the cluster runs OpenBao rather than Vault. OpenBao's audit devices are
+// set in the configuration file, and Vault's through the API.
 func (b *baoCluster) isOpenBao() bool { return strings.HasPrefix(b.version, "OpenBao") }
 
 func (b *baoCluster) startNode(program, dir, addr string, pki *pki) error {
@@ -142,8 +142,8 @@ func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string)
 	return nil
 }
 
-// call sends a POST with the JSON encoding of in, or a GET if in is nil. It decodes the response
-// into out.
+// call sends a POST with the `in` argument as its JSON body, or a GET if `in` is nil. It decodes
+// the response into `out`.
 func (b *baoCluster) call(ctx context.Context, client int, addr, path string, in, out any) error {
 	method, body := http.MethodGet, new(bytes.Buffer)
 	if in != nil {

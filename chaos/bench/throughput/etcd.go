@@ -153,13 +153,14 @@ const (
 	rangeCount     = 4 // RangeResponse.count
 )
 
-// callEtcd sends a request whose fields 1, 2, … have these values, and returns the response.
+// callEtcd calls an etcd RPC and returns the response. The `fields` arguments become the request's
+// protobuf fields 1, 2, and so on.
 func callEtcd(ctx context.Context, conn *grpc.ClientConn, method string, fields ...[]byte) (wireMessage, error) {
 	var encoded []byte
 	for i, field := range fields {
 		encoded = protowire.AppendBytes(protowire.AppendTag(encoded, protowire.Number(i+1), protowire.BytesType), field)
 	}
-	var request, response emptypb.Empty // Empty preserves all fields as unknown fields
+	var request, response emptypb.Empty // Empty carries arbitrary encoded fields as unknown fields
 	request.ProtoReflect().SetUnknown(encoded)
 	err := conn.Invoke(ctx, "/etcdserverpb."+method, &request, &response)
 	return wireMessage(response.ProtoReflect().GetUnknown()), err

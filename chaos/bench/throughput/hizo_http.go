@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// httpReads names the HTTP read operations, in the order of the report. json is Reveal as JSON, and
-// kv is a read through the Vault API. The digit is the HTTP version.
+// httpReads names the HTTP read operations, in the order of the report. "json" is a Reveal call in
+// JSON encoding, and "kv" is a read through the Vault API. The digit is the HTTP version.
 var httpReads = []string{"json1", "json2", "kv1", "kv2"}
 
 // httpOperations returns the operations named in httpReads. With HTTP/1.1 each client has its own

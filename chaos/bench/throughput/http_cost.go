@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// The targets in httpAims have margins of a few percent, and a machine's speed varies by more than
-// that within seconds. The cost rounds therefore interleave the operations in many short time
-// slices.
+// The targets in httpAims allow differences of only a few percent, but a machine's speed varies by
+// more than that within seconds. costRound therefore alternates between the operations in many
+// short time slices.
 const (
 	costClients = 64
 	costSlices  = 12
@@ -40,8 +40,8 @@ var httpAims = []aim{
 	},
 }
 
-// costRound measures each cell of httpAims once. It shuffles the cells for each time slice, to
-// cancel out order effects.
+// costRound measures each operation that httpAims refers to. It shuffles the operations for each
+// time slice, so that their order does not bias the results.
 func (r *report) costRound(ctx context.Context, out io.Writer) error {
 	now := r.system(hizoNow)
 	cells := []cell{{hizoNow, "read", costClients}}
@@ -70,8 +70,8 @@ func (r *report) costRound(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// aggregate returns the mean rate and the mean CPU time per request of samples of equal duration. A
-// median would miss occasional work, such as a memtable flush.
+// aggregate combines samples of equal duration into their mean rate and mean CPU time per request.
+// It uses means because a median would hide occasional work, such as a memtable flush.
 func aggregate(samples []measurement) (all measurement) {
 	for _, m := range samples {
 		all.rate += m.rate / float64(len(samples))

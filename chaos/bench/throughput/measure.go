@@ -23,7 +23,7 @@ type measurement struct {
 	requests int64 // number of requests, including the warm-up
 
 	leader, follower, client time.Duration // CPU time per request
-	memory                   float64       // memory of the largest node after the load, in MB
+	memory                   float64       // highest memory use of any node after the load, in MB
 }
 
 // keyName returns the key for the i-th request of a client.

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// pki is a temporary certificate authority with one certificate, which all nodes and clients of the
-// etcd cluster use.
+// pki is a temporary certificate authority for an etcd, OpenBao or Vault cluster. It issues one
+// certificate, which all nodes and clients share.
 type pki struct {
 	ca, cert, key string // file paths
 	caPEM         []byte

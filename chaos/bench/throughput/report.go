@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// cell identifies one measurement of the report. Every round repeats it.
+// cell identifies one cell of the results table: a system, an operation and a number of clients.
+// Each cell is measured once per round.
 type cell struct {
 	system, op string
 	clients    int
@@ -29,11 +30,11 @@ func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
-// aim is a performance target: a bound on the ratio of Hizo's result to a baseline's. Either least
-// or most is set.
+// aim is a performance target: a bound on the ratio of Hizo's result to a baseline's. Only one of
+// the `least` and `most` fields is set.
 type aim struct {
 	text        string
-	op          string // Hizo's operation; empty means base.op
+	op          string // the Hizo operation to measure; empty means the same as base.op
 	base        cell
 	of          figure
 	least, most float64
@@ -58,14 +59,15 @@ type report struct {
 	systems []system
 	cells   map[cell][]measurement
 
-	httpCost string // report section on httpAims; may be empty
+	httpCost string // report section with the results for httpAims; may be empty
 }
 
 func (r *report) system(name string) *system {
 	return &r.systems[slices.IndexFunc(r.systems, func(s system) bool { return s.name == name })]
 }
 
-// figures returns one value per round for the cell c, extracted by the function of.
+// figures returns one value per round for the cell c. The `of` function extracts the value from
+// each measurement.
 func (r *report) figures(c cell, of figure) (xs []float64) {
 	for _, m := range r.cells[c] {
 		xs = append(xs, of(m))
@@ -73,8 +75,8 @@ func (r *report) figures(c cell, of figure) (xs []float64) {
 	return xs
 }
 
-// ratios returns a system's ratio to base for each round. Only results of the same round are
-// compared, because a machine's speed drifts.
+// ratios returns, for each round, a system's result divided by the result of the base cell. Only
+// results of the same round are compared, because a machine's speed drifts.
 func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 	xs := r.figures(cell{system, op, base.clients}, of)
 	for i := range xs {

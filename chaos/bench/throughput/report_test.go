@@ -28,7 +28,7 @@ func TestReportTakesMediansAndRatiosOfTheSameRound(t *testing.T) {
 }
 
 func TestMeasureFailsOnOneFailedRequest(t *testing.T) {
-	broken := errors.New("refused")
+	broken := errors.New("rejected")
 	_, err := measure(t.Context(), 4, 50*time.Millisecond, func(_ context.Context, client, i int) error {
 		if client == 2 && i == 10 {
 			return broken

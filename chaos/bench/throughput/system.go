@@ -20,8 +20,8 @@ const (
 type system struct {
 	name, version string
 	put, read     operation
-	http          map[string]operation // operations named in httpReads; nil for other systems and the older build
-	pids          []int                // process IDs, the leader's first
+	http          map[string]operation // operations named in httpReads; set only for the current Hizo build
+	pids          []int                // process IDs of the nodes, starting with the leader
 }
 
 // leaderFirst moves the process of the leader to the front.

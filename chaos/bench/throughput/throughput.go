@@ -36,7 +36,7 @@ type options struct {
 	valueSize         int
 }
 
-// newFlags returns the flags that both scenarios have.
+// newFlags returns the flags that the "throughput" and "http" scenarios share.
 func newFlags(scenario string, o *options) *flag.FlagSet {
 	o.Config = testbed.Config{Nodes: 3, Loopback: true}
 	flags := harness.NewFlags(scenario, &o.Config)
@@ -74,8 +74,8 @@ func Run(ctx context.Context, args []string) error {
 	return run(ctx, o, os.Stdout)
 }
 
-// RunHTTP runs the scenario "http" with these command-line arguments. It compares the cost of a
-// gRPC reveal with that of reads over HTTP, and with that of a gRPC reveal in an older build.
+// RunHTTP runs the scenario "http" with these command-line arguments. It compares the CPU cost of
+// reading a secret over gRPC, over HTTP, and over gRPC in an older build.
 func RunHTTP(ctx context.Context, args []string) error {
 	o := options{httpCost: true}
 	_ = newFlags("http", &o).Parse(args)
@@ -147,7 +147,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 	return nil
 }
 
-// round measures each cell once.
+// round measures each combination of system, operation and number of clients once.
 func (r *report) round(ctx context.Context, out io.Writer) error {
 	for _, n := range r.o.clients {
 		for _, name := range r.o.ops {

@@ -37,13 +37,13 @@ type Config struct {
 	// aws_session_token. The file is read for each backup, so a new credential takes effect without
 	// a restart.
 	Credentials string
-	CA          string // PEM file of the server's CA; empty: the system's CAs
+	CA          string // PEM file with the CA of the S3 server; if empty, the system's CAs are used
 	// HostStyle puts the name of the bucket into the host name instead of the path.
 	HostStyle bool
 }
 
-// partSize is the size of one part of a multipart upload, and so the memory that an upload needs.
-// S3 allows 10,000 parts, so a backup can be up to 160 GiB.
+// partSize is the size in bytes of one part of a multipart upload. An upload buffers one part in
+// memory. S3 allows 10,000 parts, so a backup can be up to 160 GiB.
 const partSize = 16 << 20
 
 // Bucket is a backup.Destination that stores backups in one bucket.
@@ -91,7 +91,8 @@ func (b *Bucket) String() string {
 
 // connect creates a client with the current content of the credentials file.
 func (b *Bucket) connect() (*minio.Client, error) {
-	secret, err := seal.ReadSecretFile(b.cfg.Credentials) // fails if other users can read the file
+	// called only to check that other users cannot read the file
+	secret, err := seal.ReadSecretFile(b.cfg.Credentials)
 	if err != nil {
 		return nil, fmt.Errorf("s3 credentials: %w", err)
 	}

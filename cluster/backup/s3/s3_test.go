@@ -208,7 +208,7 @@ func TestBucket(t *testing.T) {
 	}
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejects(t *testing.T) {
 	good := s3.Config{Endpoint: "https://s3.example:9000", Bucket: "b", Credentials: "/c"}
 	if b, err := s3.Open(good); err != nil || fmt.Sprint(b) != "s3 bucket b/ at s3.example:9000" {
 		t.Errorf("%v, %v", b, err)

@@ -1,10 +1,10 @@
 // Package scheduler creates backups on request, and on a schedule while its node is the leader. It
 // stores them in one destination, reads each one back to verify it, and removes old ones.
 //
-// The time of the newest backup is replicated (fsm.Backup), so a new leader knows it. The file,
-// however, is in the destination configured on the node that created it. Prefer a destination that
-// all nodes share: a bucket or a network mount. A crash leaves at most a temporary file, never a
-// partial file under a backup's name.
+// The time of the newest backup is replicated (fsm.Backup), so a new leader knows it. The file
+// itself exists only in the destination of the node that created it. Prefer a destination that all
+// nodes share, such as a bucket or a network mount. A crash can leave a temporary file behind, but
+// never a partial file under a backup's name.
 package scheduler
 
 import (
@@ -143,13 +143,15 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return fsm.Backup{}, &DestinationError{fmt.Errorf("store the backup: %w", err)}
 	}
 	if err := s.verify(ctx, n, name); err != nil {
-		// A file that does not verify must not count among the backups to keep.
+		// Remove the file that failed verification, so that the retention policy does not count it
+		// as a good backup.
 		err = errors.Join(err, s.cfg.Destination.Remove(context.WithoutCancel(ctx), name))
 		return fsm.Backup{}, &DestinationError{
 			fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err),
 		}
 	}
-	// The schedule and the metrics are based on this record.
+	// Record the verification in the replicated state. The schedule and the metrics use the time of
+	// the last verified backup.
 	if _, err := n.Term().Propose(ctx, &fsm.BackupVerified{Seq: made.Seq}); err != nil {
 		return fsm.Backup{}, fmt.Errorf(
 			"the backup %s was written and verified, but its record could not be committed: %w", name, err)
@@ -228,9 +230,11 @@ func (s *Scheduler) readHeader(ctx context.Context, name string) (backup.Header,
 }
 
 // prune removes expired backups, and writes an audit record before each removal. It never removes
-// the backup that was just created, or a file whose name or header belongs to another cluster. It
-// also keeps backups from before a restore, because a cluster restored for a drill has the ID and
-// the bucket of the production cluster.
+// the backup that was just created, or a file whose name or header belongs to another cluster.
+//
+// It also keeps backups that were created before this cluster was restored. A cluster restored for
+// a disaster recovery test has the same ID and bucket as the production cluster, and must not
+// delete the production backups.
 func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) error {
 	if s.cfg.Keep <= 0 && s.cfg.KeepFor <= 0 {
 		return nil

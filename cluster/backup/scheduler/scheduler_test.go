@@ -113,7 +113,7 @@ func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 	}
 	if _, err = backup.NewWriter(f, backup.Header{
 		Cluster: fmt.Sprintf("%x", cl.ID), Origin: cluster.OriginOf(cl) + "/00",
-	}, cl.OperatorKey); err == nil {
+	}, cl.KeyHolderKey); err == nil {
 		err = f.Commit()
 	}
 	if err != nil {
@@ -200,8 +200,8 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
-	// The scheduler counts a failure, and then reads the clock to start its backoff. The clock must
-	// not move in between.
+	// The scheduler counts a failure, and then reads the clock to start its backoff. The test must
+	// not advance the clock between those two steps.
 	var k *fixture
 	var pausing atomic.Bool
 	now := func() time.Time {

@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// Intervals of the leader task.
+// Intervals used by RunLeaderTask.
 const (
 	pollInterval = time.Second // interval between two checks of the schedule
 	minBackoff   = time.Minute // delay after a failed backup; doubled after each further failure
@@ -24,7 +24,7 @@ func (s *Scheduler) RunLeaderTask(ctx context.Context, n *cluster.Node, _ *clust
 		return
 	}
 	began := s.cfg.Clock()
-	pause, next := minBackoff, time.Time{} // next is the earliest time of a retry
+	pause, next := minBackoff, time.Time{} // current backoff, and the earliest time of the next retry
 	for range cluster.Every(ctx, pollInterval) {
 		if !n.Leading() || n.Status().Sealed || s.cfg.Clock().Before(next) || !s.isDue(n, began) {
 			continue

@@ -20,8 +20,8 @@ const backupTimeout = 30 * time.Second
 // ErrBackupUnsigned means that no checkpoint covered the backup's audit record in time.
 var ErrBackupUnsigned = errors.New("no majority of the members signed a checkpoint over the record of the backup in time, and without that nobody could verify it")
 
-// ProveBackup waits for the first checkpoint that covers a backup's audit record, and builds the
-// proof from the first record of the log to that checkpoint.
+// ProveBackup waits for the first checkpoint that covers a backup's audit record. It returns the
+// proof that lets an offline verifier check the backup against that checkpoint.
 func (cm *Manager) ProveBackup(ctx context.Context, made fsm.Backup) (backup.Proof, error) {
 	p := backup.Proof{MAC: made.MAC}
 	last, err := cm.waitForCheckpoint(ctx, made.Seq)
@@ -44,8 +44,8 @@ func (cm *Manager) ProveBackup(ctx context.Context, made fsm.Backup) (backup.Pro
 	return p, err
 }
 
-// waitForCheckpoint returns the first checkpoint that covers record seq. It asks the leader task to
-// create one immediately.
+// waitForCheckpoint returns the first checkpoint that covers the audit record with sequence number
+// seq. It asks the checkpoint task to create that checkpoint without waiting for its next interval.
 func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Checkpoint, error) {
 	ctx, cancel := context.WithTimeout(ctx, backupTimeout)
 	defer cancel()
@@ -65,9 +65,10 @@ func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Check
 	}
 }
 
-// ChainTo returns the chain that an offline verifier follows to reach a checkpoint, starting at the
-// first audit record or at the last restore. Each link is a checkpoint at which the set of signers
-// changed, with the records that changed it.
+// ChainTo returns the chain of checkpoints that an offline verifier follows to reach the given
+// checkpoint. The chain starts at the first audit record, or at the last restore from a backup.
+// Each link is a checkpoint at which the set of signers changed, together with the records that
+// changed it.
 func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	cl, _ := store.Cluster()
 	first := uint64(0)
@@ -78,7 +79,9 @@ func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	}
 	var links []backup.Link
 	changes := store.SignerChanges(first)
-	if r, ok := store.Recovery(); ok { // after a recovery the survivors sign before the lost members are removed
+	// Include the records of recoveries from quorum loss. They also change the signers: only the
+	// surviving members sign after a recovery, even before the lost members are removed.
+	if r, ok := store.Recovery(); ok {
 		for _, seq := range r.Records {
 			if seq >= first {
 				changes = append(changes, seq)
@@ -126,9 +129,9 @@ func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
 	return backup.Leaf{Leaf: leaf, Seq: seq, Path: hashesToBytes(path)}, err
 }
 
-// signaturesOf returns the signatures of cp with their key hints. Each signer was a member either
-// at cp or at the previous checkpoint. The before argument is the log size at the previous
-// checkpoint.
+// signaturesOf returns the signatures of checkpoint cp, each with a short hash that identifies the
+// signer's key. It looks for the keys among the members at cp and at the previous checkpoint. The
+// `before` argument is the log size at the previous checkpoint.
 func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()

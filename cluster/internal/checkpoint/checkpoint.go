@@ -25,9 +25,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// OriginOf returns the name of a cluster's audit log in its checkpoints. A restore from a backup
-// starts a log with a new name, because it may reuse sequence numbers for different records. The
-// first record of the new log names the old one.
+// OriginOf returns the name of a cluster's audit log, as it appears in checkpoints. A restore from
+// a backup starts a log with a new name, because the restored cluster may reuse sequence numbers
+// for different records. The first record of the new log names the old log.
 func OriginOf(cl fsm.Cluster) string {
 	if n := len(cl.Restored); n > 0 {
 		return fmt.Sprintf("hizo/%x/%x", cl.ID, cl.Restored[n-1].ID)
@@ -49,15 +49,15 @@ type Manager struct {
 	store   *fsm.Store
 	peers   *replica.PeerClients
 
-	requestedSize atomic.Uint64 // log size for which a caller is waiting for a checkpoint
+	requestedSize atomic.Uint64 // audit log size that a waiting backup needs the next checkpoint to cover
 
-	// head is the last checkpoint that this node signed. It is stored outside the replicated state
-	// and its snapshots, and is written before the signature is made. An attacker who rolls back
-	// this node's or the leader's state therefore gets no signature for a different history. A
-	// crash between writing and signing is harmless.
+	// head is the last checkpoint that this node signed. It is stored in its own file, outside the
+	// replicated state and its snapshots. So even if an attacker rolls back the replicated state,
+	// this node does not sign a conflicting history. The file is written before signing, and a
+	// crash between the two steps is harmless.
 	mu      sync.Mutex // serializes signing; guards the fields below
 	head    replica.SealedFile[head]
-	checked uint64 // log size up to which checkHeadRollback has scanned
+	checked uint64 // audit log size up to which checkHeadRollback has already checked the checkpoints
 }
 
 // NewManager returns the checkpoint manager of a replica.
@@ -74,10 +74,10 @@ type head struct {
 	Root   []byte
 }
 
-// Sign signs a checkpoint if this node's audit tree has the same root, and if the checkpoint
-// extends the last one that this node signed. It builds the consistency proof (RFC 6962, section
-// 2.1.2) from its own leaves and checks it against the stored root. Otherwise the error wraps
-// replica.ErrCheckpoint.
+// Sign signs a checkpoint after two checks. The checkpoint's root hash must match this node's audit
+// log, and the checkpoint must extend the last checkpoint that this node signed. If a check fails,
+// the error wraps replica.ErrCheckpoint. For the second check, Sign builds a consistency proof (RFC
+// 6962, section 2.1.2) from this node's own records.
 func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) {
 	cl, ok := cm.store.Cluster()
 	if !ok {
@@ -124,10 +124,13 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 	return signature, nil
 }
 
-// checkHeadRollback returns an error if the state contains a signature by this node that is newer
-// than its head file. The file was then deleted or rolled back, which could let the node sign a
-// different history. Checkpoints from before the node last joined are skipped: rejoining requires
-// an empty data directory, and there may be years of them.
+// checkHeadRollback detects a rollback of the head file, which stores the last checkpoint that this
+// node signed. It returns an error if the replicated state contains a newer checkpoint with this
+// node's signature. The file was then deleted or replaced by an old copy, which could let the node
+// sign a conflicting history.
+//
+// Checkpoints from before the node last joined are skipped. The node rejoined with an empty data
+// directory, so its head file cannot reflect them, and scanning years of checkpoints would be slow.
 func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 	me, ok := cm.store.Member(cm.cfg.ID)
 	if !ok {
@@ -144,7 +147,7 @@ func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 			continue
 		}
 		if replica.VerifySignature(me, cp.NoteText(), cp.Signatures[i].Signature) != nil {
-			continue // the signature names this node but does not verify
+			continue // an invalid signature does not prove that this node signed the checkpoint
 		}
 		return fmt.Errorf("%w: this node signed %d records, and the file %s remembers %d: it was deleted or is an old copy; "+
 			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", replica.ErrCheckpoint, cp.Size, cm.head.Path, last.Size)
@@ -204,8 +207,9 @@ func (cm *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
 // also creates one immediately when the signers change, so that the old signers sign the record of
 // the change.
 //
-// A checkpoint needs two majorities: one of the current signers, and one of the signers of the last
-// checkpoint, so that offline verification can continue from there.
+// A checkpoint must be signed by a majority of the current signers, and by a majority of the
+// signers of the previous checkpoint. The second majority lets an offline verifier that trusts the
+// previous checkpoint trust the new one.
 func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 	var last time.Time
 	cm.replica.Reconcile(ctx, func() error {
@@ -233,7 +237,8 @@ func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 		cp := fsm.Checkpoint{Origin: OriginOf(cl), Size: size, Root: root[:], Time: cm.store.Time()}
 		before := cm.store.SignersAt(max(latest.Size, 1)) // the first audit record names the initial signer
 		if ok && latest.Origin != cp.Origin {
-			before = signers // a restore started a new log, which the old signers do not sign
+			// a restore from a backup started a new log, so the earlier members do not have to sign
+			before = signers
 		}
 		if cp.Signatures, err = cm.CollectSignatures(ctx, cp, before, signers); err != nil {
 			return err
@@ -257,9 +262,12 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 }
 
 // CollectSignatures requests and verifies checkpoint signatures from two sets of members: the
-// signers of the last checkpoint (before) and the current signers (now). A majority of each set
-// must sign. If most of the previous signers have been removed, a majority of the current ones is
-// enough: offline verification cannot cross that gap, but the log keeps being signed.
+// signers of the last checkpoint (the `before` argument) and the current signers (the `now`
+// argument). A majority of each set must sign.
+//
+// If most of the previous signers have been removed, a majority of the current signers is enough,
+// so that checkpoints do not stop. An offline verifier can continue past that point only with an
+// updated trust file.
 func (cm *Manager) CollectSignatures(
 	ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer,
 ) ([]fsm.Signature, error) {

@@ -1,6 +1,7 @@
-// Package clock protects cluster time from a wrong system clock. The leader proposes records only
-// while a majority of the voters confirms its clock, and moves cluster time by a large step only
-// with their signed readings.
+// Package clock protects cluster time (the timestamp of the Raft log entries) from a wrong system
+// clock. The leader proposes records only while a majority of the voters confirms that its clock is
+// right. To move cluster time by a large step, the leader needs signed clock readings from a
+// majority.
 package clock
 
 import (
@@ -22,9 +23,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A leader compares its clock with the other voters' when its term starts, every CheckInterval, and
-// when its clock steps forward. Otherwise a single wrong clock could irreversibly expire every
-// token and lease.
+// A leader compares its clock with the other voters' clocks at the start of its term, every
+// CheckInterval, and whenever its clock jumps forward. Without this check, a single wrong clock
+// could irreversibly expire every token and lease.
 const (
 	MaxSkew       = 2 * time.Second
 	CheckInterval = 10 * time.Second
@@ -43,10 +44,10 @@ type Monitor struct {
 	Fetch func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls Read on another node
 	began time.Time                                                                    // reference point for monotonic time
 
-	signFailures rate.Sometimes // rate limit for logging HSM signing failures, which the leader may never see
+	signFailures rate.Sometimes // limits how often a failure to sign a clock reading is logged
 
-	offset    atomic.Int64 // value of Offset, in milliseconds
-	confirmed atomic.Int64 // wallOffset when a majority last confirmed the clock
+	offset    atomic.Int64 // the value that the Offset method returns, in milliseconds
+	confirmed atomic.Int64 // result of the wallOffset method when a majority last confirmed this node's clock
 }
 
 // NewMonitor returns the clock monitor of a replica.
@@ -77,16 +78,18 @@ func (mon *Monitor) Offset() time.Duration {
 // monotonic clock. The difference changes only when the clock is set or the machine is suspended.
 func (mon *Monitor) wallOffset(now int64) int64 { return now - time.Since(mon.began).Milliseconds() }
 
-// stepped reports whether the given wall clock time shows a forward step since a majority last
-// confirmed the clock.
+// stepped reports whether the wall clock has jumped forward by more than MaxSkew since a majority
+// last confirmed it. The argument is the current wall clock time in Unix milliseconds.
 func (mon *Monitor) stepped(now int64) bool {
 	return mon.wallOffset(now)-mon.confirmed.Load() > MaxSkew.Milliseconds()
 }
 
-// Read returns a signed reading of this node's clock. If the state argument (see
-// fsm.Store.ClockState) is set, the signature covers it too, and the reading can be used to move
-// cluster time. In that case Read waits up to ReadTimeout for this node to reach that state, so
-// that a leader cannot collect readings for future states.
+// Read returns a signed reading of this node's clock.
+//
+// A reading that is meant to move cluster time must be tied to one version of the replicated state,
+// which the `state` argument identifies (see fsm.Store.ClockState). If that argument is set, the
+// signature covers it too. Read then first waits, for up to ReadTimeout, until this node has the
+// same version. This keeps a leader from collecting readings in advance for use with a later state.
 func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
@@ -163,9 +166,10 @@ func abs(n int64) int64 { return max(n, -n) }
 
 // Compare reads the clocks of all voters concurrently. It returns as soon as a majority has
 // confirmed the local clock, so that a dead voter does not delay a failover. Otherwise it returns
-// the readings that arrive within ReadTimeout. state is passed to Read.
+// the readings that arrive within ReadTimeout. See Read for the `state` argument.
 func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, error) {
-	// Sample the wall clock only once, so that a step during the comparison is not confirmed.
+	// Record how the wall clock is set before the comparison starts. If the clock jumps during the
+	// comparison, only this earlier setting counts as confirmed.
 	setting := mon.wallOffset(mon.cfg.Clock().UnixMilli())
 	cl, ok := mon.store.Cluster()
 	if !ok { // an uninitialized node has no peers
@@ -225,9 +229,9 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 	return c, nil
 }
 
-// collectProof collects the signed clock readings that authorize a change of cluster time. They
-// become invalid if another entry changes cluster time first. It returns replica.ErrClockSkew if no
-// majority agrees with the local clock.
+// collectProof collects the signed clock readings that authorize a change of cluster time. The
+// readings become invalid if another log entry changes cluster time first. collectProof returns
+// replica.ErrClockSkew if no majority agrees with the local clock.
 func (mon *Monitor) collectProof(ctx context.Context) (Comparison, error) {
 	c, err := mon.Compare(ctx, mon.store.ClockState())
 	if err == nil && !c.Confirmed() {
@@ -237,8 +241,9 @@ func (mon *Monitor) collectProof(ctx context.Context) (Comparison, error) {
 }
 
 // CorrectTime sets cluster time back to the time on which a majority of the voters' clocks agrees.
-// The record is committed in an entry of its own, which still carries the wrong time. It returns
-// replica.ErrClockSkew if no majority agrees with the local clock.
+// The correction is committed in a log entry of its own, whose timestamp is still the old, wrong
+// cluster time. CorrectTime returns replica.ErrClockSkew if no majority agrees with the local
+// clock.
 func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if !mon.replica.IsLeader() {
 		return fsm.Result{}, &replica.NotLeaderError{Leader: mon.replica.Leader()}
@@ -263,21 +268,21 @@ func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Resul
 	return result, err
 }
 
-// Task is the leader task that keeps the proposer closed until the leader's clock is confirmed, and
-// advances cluster time. After a long outage, it moves cluster time in one jump, backed by the
-// signed readings of a majority.
+// Task runs on the leader. It blocks proposals until a majority has confirmed the leader's clock,
+// and it advances cluster time. After a long outage, it moves cluster time forward in one jump,
+// which signed clock readings from a majority authorize.
 type Task struct {
 	monitor  *Monitor
 	proposer *replica.Proposer
 	term     *replica.Term
 	transfer func(to string) // attempts a leadership transfer to the given voter
 
-	recheck chan struct{} // buffered channel of capacity 1
+	recheck chan struct{} // signals a request for a clock check; capacity 1
 }
 
-func NewTask(n *Monitor, p *replica.Proposer, t *replica.Term, handOver func(to string)) *Task {
+func NewTask(n *Monitor, p *replica.Proposer, t *replica.Term, transfer func(to string)) *Task {
 	p.HoldIf(n.stepped)
-	return &Task{monitor: n, proposer: p, term: t, transfer: handOver, recheck: make(chan struct{}, 1)}
+	return &Task{monitor: n, proposer: p, term: t, transfer: transfer, recheck: make(chan struct{}, 1)}
 }
 
 // requestCheck triggers a clock check. The proposer holds all records until the check is done.
@@ -288,12 +293,13 @@ func (t *Task) requestCheck() {
 	}
 }
 
-// Open checks the clock until it is confirmed, and then opens the proposer. While the clock is
-// wrong, the leader rejects records and tries to transfer leadership. Each rejected jump adds an
-// audit record, so those retries back off. Open fails only if ctx is done.
+// Open checks the local clock until a majority confirms it, and then lets the proposer accept
+// records. While the clock is wrong, the leader rejects records and tries to transfer leadership.
+// If the state machine rejects a jump of cluster time, Open retries with backoff, because each
+// rejection adds an audit record. Open fails only if ctx is done.
 func (t *Task) Open(ctx context.Context) error {
 	const first, maxWait = 200 * time.Millisecond, 30 * time.Second
-	refused := first
+	rejected := first
 	for {
 		wait := first
 		c, err := t.monitor.Compare(ctx, nil)
@@ -317,7 +323,7 @@ func (t *Task) Open(ctx context.Context) error {
 			} else if ctx.Err() == nil {
 				t.monitor.log.Warn("cluster time was not moved on", "error", err)
 				if _, ok := errors.AsType[*replica.CodeError](err); ok {
-					wait, refused = refused, min(2*refused, maxWait)
+					wait, rejected = rejected, min(2*rejected, maxWait)
 				}
 			}
 		}
@@ -378,7 +384,9 @@ func (t *Task) Run(ctx context.Context) {
 		}
 		c, err := t.monitor.Compare(ctx, nil)
 		if err != nil || ctx.Err() != nil {
-			continue // without a majority nothing commits, and Raft ends the term
+			// Keep accepting records although the check failed. A leader that cannot reach a
+			// majority commits nothing, and soon steps down.
+			continue
 		}
 		if !c.Confirmed() {
 			t.proposer.CloseWith(replica.ErrClockSkew)
@@ -395,9 +403,11 @@ func (t *Task) Run(ctx context.Context) {
 	}
 }
 
-// tick advances cluster time. If the clock is more than fsm.MaxClockStep ahead, for example after
-// all machines were suspended, the proposer holds the record and requests a clock check from this
-// task. So tick serves such requests while it waits. An error means that the term is over.
+// tick advances cluster time by proposing a Tick record. If the local clock is more than
+// fsm.MaxClockStep ahead of cluster time, the proposer holds that record and asks this task to
+// check the clock. That happens, for example, after all machines were suspended. To avoid a
+// deadlock, tick serves such requests while it waits for the commit. An error means that the
+// leader's term is over.
 func (t *Task) tick(ctx context.Context) error {
 	done := make(chan error, 1)
 	go func() {

@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// BackupKeys returns the cluster record after verifying its MAC. The record names the key to which
-// backups are encrypted. The returned deal (a set of Shamir shares) describes the operator shares
-// that decrypt backups.
+// BackupKeys returns the cluster record, after verifying its MAC. The record contains the public
+// key to which backups are encrypted. BackupKeys also returns the public description (deal) of the
+// key holders' Shamir shares, which are needed to decrypt a backup.
 func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -25,16 +25,16 @@ func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	if err := verifyCluster(ring, cl); err != nil {
 		return cl, deal, err
 	}
-	deal, err = OperatorDeal(cl)
+	deal, err = KeyHolderDeal(cl)
 	return cl, deal, err
 }
 
-// BackupMAC computes the MAC of a backup under the root key. cl is the cluster record from before
-// the export. It returns ErrRootKeyRotated if the root key or the operator shares have changed
-// since.
+// BackupMAC computes the MAC of a backup's digest under the root key. The cl argument is the
+// cluster record as it was when the backup began. BackupMAC returns ErrRootKeyRotated if the root
+// key or the key holders' shares have changed since then.
 func (km *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err error) {
 	now, _ := km.store.Cluster()
-	if now.RootGeneration != cl.RootGeneration || !bytes.Equal(now.OperatorDeal, cl.OperatorDeal) {
+	if now.RootGeneration != cl.RootGeneration || !bytes.Equal(now.KeyHolderDeal, cl.KeyHolderDeal) {
 		return nil, ErrRootKeyRotated
 	}
 	err = km.withRoot(func(root keyring.Root, generation uint32) error {
@@ -49,4 +49,4 @@ func (km *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err err
 
 // ErrRootKeyRotated means that a backup failed because the root key was rotated while it ran.
 var ErrRootKeyRotated = errors.New(
-	"the root key or the operators' shares were rotated during the backup: repeat the backup")
+	"the root key or the key holders' shares were rotated during the backup: repeat the backup")

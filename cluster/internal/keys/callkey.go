@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// callKeys holds single-use HPKE keys. Each key is generated for one member, which uses it to
-// encrypt the secret in its next RPC.
+// callKeys holds single-use HPKE key pairs. Each pair is generated for one member, which uses the
+// public key to encrypt a Shamir share or the root key in its next RPC to this node.
 type callKeys struct {
 	mu   sync.Mutex // guards keys
 	keys map[string]callKey

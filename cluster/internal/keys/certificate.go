@@ -26,13 +26,16 @@ import (
 // node they connect to.
 const ServerName = "cluster.hizo.internal"
 
-// Certificate lifetimes. A node's certificate is renewed halfway through its lifetime. A cluster
-// may be powered off for a year, and no certificate can be renewed until operators unseal it. The
-// operators' client rejects expired certificates, so a shorter lifetime would lock them out.
+// Certificate lifetimes. A node's certificate is renewed halfway through its lifetime, so it always
+// has at least a year left. A cluster can therefore stay powered off for a year. If the
+// certificates expired meanwhile, key holders could not connect to unseal the cluster, and a sealed
+// cluster cannot renew certificates.
 const (
 	caValidity   = 20 * 365 * 24 * time.Hour
 	nodeValidity = 2 * 365 * 24 * time.Hour
-	backdate     = time.Hour // allows for clock skew of clients
+	// certificates are valid from this long before they are issued, in case a client's clock is
+	// behind
+	backdate = time.Hour
 )
 
 // caKey derives the CA's private key from the keyring, so that it is never stored. It derives
@@ -84,7 +87,7 @@ func NewCA(ring *keyring.Keyring, generation uint32, cluster [16]byte, name stri
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make the CA certificate: %w", err)
+		return nil, fmt.Errorf("create the CA certificate: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), nil
 }
@@ -131,8 +134,8 @@ func signByCA(ring *keyring.Keyring, ca []byte, template *x509.Certificate, publ
 }
 
 // SignByCA signs a statement with the CA's key, using ECDSA with SHA-256. The signature is
-// deterministic (RFC 6979), so a statement has only one signed form. A statement must start with a
-// zero byte, so that it cannot be mistaken for a certificate.
+// deterministic (RFC 6979), so signing a statement twice gives the same bytes. A statement must
+// start with a zero byte, so that it cannot be mistaken for a certificate.
 func (km *Manager) SignByCA(statement []byte) ([]byte, error) {
 	if len(statement) == 0 || statement[0] != 0 {
 		return nil, errors.New("the CA signs certificates and tuples only")
@@ -153,8 +156,8 @@ func (km *Manager) SignByCA(statement []byte) ([]byte, error) {
 var ErrCSR = errors.New("not a usable certificate request")
 
 // IssueClientCertificate issues a certificate for a PKCS#10 request in PEM or DER. It uses only the
-// request's public key, and returns ErrCSR if the request is invalid. The certificate is not
-// accepted until the caller has authorized and committed the returned record.
+// request's public key, and returns ErrCSR if the request is invalid. It also returns a record for
+// the caller to authorize and commit. The cluster accepts the certificate only after that commit.
 func (km *Manager) IssueClientCertificate(
 	principal string, request []byte, ttl time.Duration,
 ) ([]byte, fsm.Certificate, error) {
@@ -205,9 +208,10 @@ func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, 
 	return SignNodeCertificates(ring, cl.CA, m, serving, km.cfg.ClientNames, km.replica.Now())
 }
 
-// SignNodeCertificates returns two PEM certificates: one for a member's serving key (PKIX) and one
-// for its identity key. The identity certificate lets operators connect to and unseal a node that
-// has lost its serving key file.
+// SignNodeCertificates returns two PEM certificates for a member. The first is for the member's
+// serving key, which is its usual TLS key and is passed in PKIX form. The second is for its
+// identity key. If the node loses its serving key file, key holders can still connect with the
+// second certificate and unseal the node.
 func SignNodeCertificates(
 	ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time,
 ) (list []byte, _ error) {
@@ -258,9 +262,10 @@ func CertificateHasNames(m fsm.Member, names []string) bool {
 		slices.EqualFunc(cert.IPAddresses, want.IPAddresses, net.IP.Equal)
 }
 
-// nodeNames returns the names in every certificate of a node: the cluster's name and the node's ID,
-// which was approved along with its key. Addresses are left out, because a member announces its own
-// and could claim another node's.
+// nodeNames returns the DNS names that every certificate of a node contains: ServerName and the
+// node's ID. The ID can be trusted, because it was approved along with the node's key. The node's
+// address is left out, because it is self-reported: a malicious member could claim the address of
+// another node.
 func nodeNames(id string) []string {
 	if isDNSName(id) && id != ServerName {
 		return []string{ServerName, id}
@@ -274,8 +279,8 @@ func isDNSName(s string) bool {
 	})
 }
 
-// needsCertificate reports whether a member's certificate is missing, past half of its lifetime, or
-// older than a requested rotation.
+// needsCertificate reports whether a member's certificate is missing, is past half of its lifetime,
+// or was issued before a pending certificate rotation was requested.
 func (km *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// DistributeRootKey sends the root key to every trusted member that is sealed, after operators have
-// unsealed this node. It never runs at a member's request, because an attacker could then obtain
-// the root key with one stolen node instead of a quorum of shares.
+// DistributeRootKey sends the root key to every trusted member that is sealed. It runs after key
+// holders have unsealed this node. Members cannot request the root key themselves. If they could,
+// an attacker would need only one stolen node to obtain it, instead of a quorum of shares.
 func (km *Manager) DistributeRootKey(ctx context.Context) {
 	cl, _ := km.store.Cluster()
 	var wg sync.WaitGroup
@@ -57,8 +57,8 @@ func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster
 	if err != nil {
 		return err
 	}
-	// The member may have been quarantined or removed, or the cluster sealed, since the checks
-	// above.
+	// Check again. Since the checks above, the member may have been quarantined or removed, or the
+	// cluster may have been sealed.
 	if now, ok := km.store.Member(m.ID); !ok || !replica.IsTrusted(now) || !bytes.Equal(now.Key, m.Key) {
 		return fmt.Errorf("%s is not an approved member any more: %w", m.ID, replica.ErrNotAllowed)
 	} else if err := km.VerifyMember(now); err != nil {
@@ -85,8 +85,9 @@ func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster
 	return nil
 }
 
-// ReceiveRootKey unseals this node with a root key sent by a member. It authenticates the key by
-// the fingerprint in the replicated state, and by MACs that verify only under the right root key.
+// ReceiveRootKey unseals this node with a root key sent by another member. To authenticate the key,
+// it compares the key's fingerprint with the replicated state, and uses the key to verify stored
+// MACs.
 func (km *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *peerpb.TakeRootRequest) error {
 	if err := km.store.WaitApplied(ctx, req.Index); err != nil {
 		return err

@@ -13,13 +13,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// knownMembers lists the members to which a sealed node may release its share. A sealed node cannot
-// verify MACs, and its log may have been tampered with on disk. So while it is unsealed, it saves
-// the members with valid MACs in a file that only its seal can write.
+// knownMembers lists the members to which this node may send its share of the root key while it is
+// sealed. A sealed node cannot trust the member records in its own state: the disk may have been
+// tampered with, and the node lacks the key to verify their MACs. So while the node is unsealed, it
+// saves the members with valid MACs in a file that its seal device encrypts and authenticates.
 //
-// A sealed node can also receive a new share. The leader that created the deal (the set of Shamir
-// shares) knows all of its shares anyway, so that leader's member list is trusted, but only for
-// that deal.
+// A sealed node can also receive a share of a new deal (a set of Shamir shares). The leader sends
+// its member list along with the share, and the node trusts that list for this deal only. Trusting
+// the leader here is safe, because the leader generated the deal and already knows all of its
+// shares.
 type knownMembers struct {
 	mu   sync.Mutex // guards file
 	file replica.SealedFile[knownFile]
@@ -27,8 +29,10 @@ type knownMembers struct {
 
 type knownFile struct {
 	Cluster []byte
-	Members []knownMember            // members verified when this node was last unsealed
-	Deals   map[uint64][]knownMember // member lists sent with shares received while sealed, by deal number
+	Members []knownMember // members verified when this node was last unsealed
+	// member lists that the leader sent while this node was sealed, by the number of the share set
+	// (deal)
+	Deals map[uint64][]knownMember
 }
 
 type knownMember struct {
@@ -44,7 +48,8 @@ func (k knownMember) equal(o knownMember) bool {
 var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w",
 	replica.ErrNotAllowed)
 
-// checkAllowed returns an error unless a sealed node may release its share of a deal to m.
+// checkAllowed returns an error unless this node, while sealed, is allowed to send member m its
+// share of the given deal (set of Shamir shares).
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -62,8 +67,8 @@ func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal 
 	return nil
 }
 
-// storeDealerList saves the member list that the leader sent with a share of the given deal, and
-// drops the lists of retired deals.
+// storeDealerList saves the member list that the leader sent with a share of the given deal (set of
+// Shamir shares). It also drops the lists of deals that are no longer in use.
 func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal uint64, list []knownMember) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -115,7 +120,8 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	for _, m := range km.store.Members() {
 		if err := replica.VerifyMAC(ring, cl, m, m.MAC); err != nil {
 			if km.Sealed() {
-				return nil, replica.ErrSealed // the node was sealed meanwhile, so the MAC failure proves nothing
+				// the check failed because this node was just sealed, not because the MAC is wrong
+				return nil, replica.ErrSealed
 			}
 			km.log.Error("a member's record was changed outside the cluster", "member", m.ID, "error", err)
 			continue
@@ -125,12 +131,12 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	return list, nil
 }
 
-// SyncVerifiedMembers saves the list of members with valid MACs. A failure is logged, and the save
-// is retried at the next membership change or reshare.
+// SyncVerifiedMembers saves the list of members whose records have valid MACs. A failure is logged,
+// and the save is retried when the members or the Shamir shares next change.
 func (km *Manager) SyncVerifiedMembers() {
 	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) &&
 		!errors.Is(err, replica.ErrNotInitialized) && km.replica.Ctx.Err() == nil {
-		km.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones",
+		km.log.Error("the verified members were not written: while sealed this node may reject shares to new ones",
 			"error", err)
 	}
 }

@@ -1,6 +1,6 @@
 // Package keys obtains, holds and rotates the cluster's keys. It unseals the node with Shamir
-// shares from other nodes or from operators, reshares the root key among the voters, and runs the
-// cluster's certificate authority. Unencrypted keys exist only in memory.
+// shares from other nodes or from key holders, splits the root key into new shares for the voters
+// (resharing), and runs the cluster's certificate authority. Unencrypted keys exist only in memory.
 package keys
 
 import (
@@ -27,18 +27,18 @@ type Manager struct {
 
 	unsealedKeys
 
-	commit   CommitFunc
-	Shares   *ShareFiles    // this node's Shamir shares of the root key
-	known    *knownMembers  // members to which a sealed node may release its share
-	calls    callKeys       // single-use keys that decrypt shares and root keys from other members
-	operator operatorShares // operator shares entered so far in a manual unseal
-	next     nextRoot       // new root key, set while this leader rotates it
+	commit    CommitFunc
+	Shares    *ShareFiles     // this node's Shamir shares of the root key
+	known     *knownMembers   // members to which this node may send its share while it is sealed
+	calls     callKeys        // single-use keys that decrypt shares and root keys from other members
+	keyHolder keyHolderShares // key holder shares entered so far in a manual unseal
+	next      nextRoot        // new root key, set while this leader rotates it
 
 	Serving *ServingKeys
 }
 
-// CommitFunc commits a record of this node through the current leader. It returns the index of the
-// entry once this node has applied it and found the record in its own log.
+// CommitFunc commits a record about this node through the current leader. It returns the record's
+// Raft log index once this node has applied the record and found it in its own log.
 type CommitFunc func(ctx context.Context, cmd fsm.Command) (index uint64, err error)
 
 // NewManager opens the share files and the serving keys of a node. The manager starts sealed.
@@ -83,8 +83,9 @@ func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generat
 	k.root, k.generation = root, generation
 }
 
-// Seal drops the keys, wipes them as far as Go allows, and reports whether the node was unsealed.
-// Concurrent calls on the keyring either complete normally or return keyring.ErrClosed.
+// Seal removes the keys from memory, zeroing them where Go allows it. It reports whether the node
+// was unsealed before the call. Concurrent calls on the keyring either complete normally or return
+// keyring.ErrClosed.
 func (k *unsealedKeys) Seal() (was bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -118,7 +119,7 @@ func (k *unsealedKeys) withRoot(f func(root keyring.Root, generation uint32) err
 // Close drops all keys and shares held in memory.
 func (km *Manager) Close() {
 	km.Seal()
-	km.operator.clear()
+	km.keyHolder.clear()
 	km.calls.clear()
 }
 
@@ -160,8 +161,8 @@ func ToStoredKey(k keyring.WrappedKey, created int64) fsm.WrappedKey {
 // errWrongRoot means that a key is not the cluster's root key.
 var errWrongRoot = errors.New("the key is not this cluster's root key")
 
-// OpenKeyring opens the keyring under an untrusted root key. It authenticates the key by its
-// fingerprint and by the MAC of the cluster record.
+// OpenKeyring opens the keyring with a root key that has not been verified yet. It verifies the key
+// by comparing its fingerprint with the cluster record, and by checking that record's MAC.
 func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyring.Keyring, error) {
 	id := root.ID()
 	if !bytes.Equal(id[:], cl.RootID) {
@@ -178,8 +179,8 @@ func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyri
 	return ring, nil
 }
 
-// verifyCluster verifies the MAC of the cluster record, which names the operators and the public
-// key to which the root key is encrypted for them.
+// verifyCluster verifies the MAC of the cluster record. That record lists the key holders, and the
+// public key under which the root key is stored for them.
 func verifyCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
 	if err := replica.VerifyMAC(ring, cl, cl, cl.MAC); err != nil {
 		return fmt.Errorf("the cluster record: %w", err)

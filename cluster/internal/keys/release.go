@@ -13,16 +13,17 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ReleaseNonceSize is the length in bytes of the nonce that makes each share release record unique.
+// ReleaseNonceSize is the length in bytes of the nonce that makes each fsm.ShareRelease record
+// unique.
 const ReleaseNonceSize = 16
 
 // ReleaseShare returns this node's share of a deal (a set of Shamir shares) to the requesting
 // member, encrypted to the given HPKE public key.
 //
-// The share is returned only after the audit record of the release has committed and this node has
-// found it in its own log, because the leader may be compromised. Apply rejects that record if the
-// member is unknown, unapproved or quarantined, or if the cluster is sealed. This node also checks
-// the member itself, before and after the commit.
+// Every release must be audited. The share is returned only after this node has found the committed
+// audit record in its own log, because a compromised leader could falsely report a commit. The
+// state machine rejects that record if the member is unknown, unapproved or quarantined, or if the
+// cluster is sealed. This node also runs its own checks on the member, before and after the commit.
 func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
 	if err := hybrid.CheckPublic(public); err != nil {
 		return nil, err
@@ -44,7 +45,9 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 		return nil, err
 	}
 	defer share.Wipe()
-	if replica.IsTrusted(to) { // for an untrusted member, Apply denies the release and audits the denial
+	// for an untrusted member, skip this check so that the commit below denies and audits the
+	// request
+	if replica.IsTrusted(to) {
 		if err := km.authorizeRelease(ctx, to, number); err != nil {
 			return nil, err
 		}
@@ -93,8 +96,9 @@ func dealReplacedError(number uint64, cl fsm.Cluster) error {
 	return fmt.Errorf("deal %d was replaced by deal %d", number, cl.Deal)
 }
 
-// authorizeRelease checks a share release using only local knowledge: this node's state, and MACs
-// that it verifies now or verified while it was unsealed.
+// authorizeRelease checks that this node may send its Shamir share to the given member. It does not
+// rely on the leader. It uses only this node's state, and MACs that this node verifies now or
+// verified while it was unsealed.
 func (km *Manager) authorizeRelease(ctx context.Context, to fsm.Member, number uint64) error {
 	cl, _ := km.store.Cluster()
 	m, ok := km.store.Member(to.ID)
@@ -119,8 +123,8 @@ func ShareReleaseAudit(r fsm.ShareRelease) fsm.Audit {
 	}
 }
 
-// shareInfo returns the HPKE info that binds a released share to its deal, its holder and its
-// recipient.
+// shareInfo returns the HPKE info parameter for encrypting a share that one member sends to
+// another. It binds the ciphertext to the share set's number, the sender and the recipient.
 func shareInfo(cluster [16]byte, number uint64, holder, node string) []byte {
 	b := aad.AppendString(nil, "hizo/share/release/v1")
 	b = aad.AppendBytes(b, cluster[:])

@@ -31,15 +31,16 @@ import (
 const (
 	proofTimeout      = 10 * time.Second // time for the members to prove that they can read their shares
 	maxReshareBackoff = 30 * time.Second // maximum wait after a failed reshare; the backoff starts at one second
-	MinVoters         = 3                // voters needed before the root key is first split into node shares
+	// number of voters needed before the root key is first split into shares for the nodes
+	MinVoters = 3
 
 	shareCheckInterval    = 2 * time.Second // how often the leader checks that members still have their shares
 	maxShareCheckInterval = 5 * time.Minute // maximum backoff of the share check while a share is missing
 )
 
-// shareCheckBackoff schedules the checks for missing shares. It backs off while a member cannot
-// store a share, for example because its HSM is full. Otherwise the leader would reshare every two
-// seconds.
+// shareCheckBackoff schedules the leader's checks for members that lack their Shamir share. Each
+// check that finds such a member triggers a reshare. The backoff keeps that from happening every
+// two seconds when a member cannot store its share, for example because its HSM is full.
 type shareCheckBackoff struct {
 	next  time.Time
 	pause time.Duration
@@ -69,7 +70,7 @@ type ResharePlan struct {
 func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
 	voters := km.replica.Voters()
 	for _, m := range members {
-		if m.NonVoter { // a member being demoted loses its share before its vote
+		if m.NonVoter { // a demoted member gets no new share, even if Raft still counts it as a voter
 			voters = replica.Without(voters, m.ID)
 			continue
 		}
@@ -79,9 +80,10 @@ func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ReshareP
 	}
 	slices.Sort(p.holders)
 	switch n := len(p.holders); {
-	case cl.Development && n >= 1, // development clusters may have a single shareholder
+	case cl.Development && n >= 1, // in a development cluster, a single node may hold the only share
 		n >= MinVoters,
-		n == MinVoters-1 && cl.Deal != 0: // a cluster that shrank to two voters keeps shares, and needs both
+		// a cluster that shrank to two voters keeps auto-unseal, which then needs both voters
+		n == MinVoters-1 && cl.Deal != 0:
 		p.threshold = len(voters)/2 + 1
 	default:
 		p.holders = nil
@@ -100,7 +102,8 @@ func sorted(ids []string) []string {
 	return ids
 }
 
-// dealer reshares the root key during one leader term.
+// dealer splits the root key into new Shamir shares and distributes them to the voters. Each leader
+// term has its own dealer.
 type dealer struct {
 	*Manager
 	term *replica.Term
@@ -121,7 +124,7 @@ func (d *dealer) step(ctx context.Context) error {
 	if !ok || d.Sealed() {
 		return nil
 	}
-	if cl.PendingDeal != 0 { // an earlier leader left this deal unfinished; step always finishes its own
+	if cl.PendingDeal != 0 { // an earlier leader left this reshare unfinished
 		if _, err := d.term.Propose(ctx, &fsm.DealAbort{Number: cl.PendingDeal}); err != nil {
 			return fmt.Errorf("abort deal %d: %w", cl.PendingDeal, err)
 		}
@@ -139,7 +142,7 @@ func (d *dealer) step(ctx context.Context) error {
 	members, voters := d.store.Members(), d.replica.Voters()
 	for _, id := range voters {
 		if _, member := d.store.Member(id); !member {
-			return nil // a removed member is still in Raft's configuration
+			return nil // a removed member is still a Raft voter; try again once Raft has dropped it
 		}
 	}
 	if time.Since(d.lastAttempt) < d.backoff {
@@ -178,17 +181,19 @@ func (d *dealer) recordOutcome(err error) error {
 	return err
 }
 
-// promotionPending reports whether a member is about to become a voter, as the survivors are after
-// a recovery. A root key rotation waits for the reshare that includes that member. If the key were
-// rotated sooner, the member could not obtain the new key, and operators would have to unseal it.
+// promotionPending reports whether a member is about to become a voter, as the surviving members
+// are after a recovery from quorum loss. A root key rotation must wait until that member can be
+// given a Shamir share. If the key were rotated sooner, the member could not obtain the new key,
+// and key holders would have to unseal it.
 func promotionPending(members []fsm.Member, voters []string) bool {
 	return slices.ContainsFunc(members, func(m fsm.Member) bool {
 		return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID)
 	})
 }
 
-// findMissingShares returns the reachable holders that cannot read their share of the current deal.
-// They may never have stored it, or have lost it with a disk or an HSM.
+// findMissingShares returns the reachable members that should hold a share of the current deal (set
+// of Shamir shares) but cannot read it. A member may never have stored its share, or may have lost
+// it when a disk or an HSM failed.
 func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []string) []string {
 	deal, _ := d.store.Deal(cl.Deal)
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -199,7 +204,8 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 			return err == nil && !slices.Contains(held, cl.Deal)
 		}
 		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
-		// A node that is behind may not know of the deal yet.
+		// Count the share as missing only if the member has caught up with the log entry that
+		// committed these shares.
 		return err == nil && status.Applied >= deal.Changed && !slices.Contains(status.Deals, cl.Deal)
 	})
 	var lacking []string
@@ -284,8 +290,8 @@ func wrapRoot(
 	return keyring.WrapForNodes(nodeSecret, root, keyring.Context{Cluster: cluster, Generation: generation, Deal: deal})
 }
 
-// distributeShares sends each member its share, and returns those that proved they can read it, in
-// the order of ids.
+// distributeShares sends each member its Shamir share. It returns the members that proved they can
+// read their share, in the same order as the ids argument.
 func (d *dealer) distributeShares(
 	ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share,
 ) (provers []string, why error) {
@@ -352,7 +358,8 @@ func (d *dealer) sendShare(
 	return shares.VerifyProof(share, nonce, number, id, reply.Proof)
 }
 
-// dealInfo returns the HPKE info that binds a new share to its deal and its recipient.
+// dealInfo returns the HPKE info parameter for encrypting a new share to a member. It binds the
+// ciphertext to the share set's number and to the recipient.
 func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	b := aad.AppendString(nil, "hizo/share/deal/v1")
 	b = aad.AppendBytes(b, cluster[:])
@@ -360,9 +367,10 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	return aad.AppendString(b, node)
 }
 
-// retireOldDeals commits the record that destroys the shares of older deals. It waits until every
-// member that proved its new share has applied the current deal's commit record. Otherwise a member
-// could restart with the older deal still current.
+// retireOldDeals commits the record that makes the members destroy their shares of older deals
+// (sets of Shamir shares). It first waits until every member that confirmed its new share has
+// applied the record that made the new deal current. Otherwise a member could restart, still
+// consider the older deal current, and find its shares destroyed.
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {

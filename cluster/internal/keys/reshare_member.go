@@ -25,15 +25,17 @@ func (km *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
 	return slices.DeleteFunc(numbers, func(number uint64) bool {
 		stored, ok := km.store.Deal(number)
 		if !ok {
-			return false // the deal is not applied on this node yet, or already deleted
+			// this node has not applied the record of this share set yet, or the record was deleted
+			return false
 		}
 		deal, err := parseDeal(stored)
 		return err == nil && !km.Shares.canOpen(ctx, number, deal)
 	}), nil
 }
 
-// StoreShare stores this node's share of a deal, and returns a proof that it can read it back. The
-// sender must be the leader, and the share must match the deal proposed in the log.
+// StoreShare stores this node's share of a deal (a set of Shamir shares), and returns a proof that
+// the node can read the share back. The sender must be the leader, and the share must match the
+// deal proposed in the log.
 func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.StoreShareRequest) ([]byte, error) {
 	if from.ID != km.replica.Leader().ID || !replica.IsTrusted(from) {
 		return nil, fmt.Errorf("%s does not lead: %w", from.ID, replica.ErrNotAllowed)
@@ -47,7 +49,7 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 	cl, _ := km.store.Cluster()
 	stored, ok := km.store.Deal(req.Deal)
 	if !ok || cl.PendingDeal != req.Deal {
-		return nil, fmt.Errorf("deal %d is not under way: %w", req.Deal, replica.ErrNotAllowed)
+		return nil, fmt.Errorf("reshare %d is not in progress: %w", req.Deal, replica.ErrNotAllowed)
 	}
 	deal, err := parseDeal(stored)
 	if err != nil {
@@ -73,8 +75,9 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 	if i := int(share.Index) - 1; i >= len(stored.Members) || stored.Members[i] != km.cfg.ID {
 		return nil, fmt.Errorf("share %d belongs to another member: %w", share.Index, replica.ErrNotAllowed)
 	}
-	// Before it proves that it holds a share, the node must save the list of members to which it
-	// may release the share when it restarts sealed.
+	// Save the list of members to which this node may release the share, because it needs that list
+	// if it restarts sealed. The list must be on disk before the node confirms that it holds the
+	// share.
 	err = km.saveVerifiedMembers(ctx)
 	if errors.Is(err, replica.ErrSealed) {
 		err = km.known.storeDealerList(ctx, cl, req.Deal, known)
@@ -90,8 +93,9 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 	return shares.Prove(back, req.Nonce, req.Deal, km.cfg.ID), nil
 }
 
-// encodeSharePayload encodes the leader's message to a member: the length of the share (2 bytes),
-// the share, and a JSON list of the members to which a sealed node may release it.
+// encodeSharePayload encodes the message in which the leader gives a member its Shamir share. The
+// message has the length of the share (2 bytes), the share, and a JSON list of members. While the
+// recipient is sealed, it may send the share only to those members.
 func encodeSharePayload(share []byte, known []knownMember) ([]byte, error) {
 	list, err := json.Marshal(known)
 	if err != nil {
@@ -112,8 +116,9 @@ func decodeSharePayload(b []byte) (share shares.Share, known []knownMember, err 
 	return share, known, share.UnmarshalBinary(b[2:size])
 }
 
-// RetireShares destroys this node's shares of aborted and retired deals. It keeps a share whose
-// deal is current, pending, replaced but not yet retired, or not yet applied on this node.
+// RetireShares destroys this node's shares of deals (sets of Shamir shares) that were aborted or
+// retired. It keeps a share whose deal is current, pending, replaced but not yet retired, or not
+// yet applied on this node.
 func (km *Manager) RetireShares() {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -141,9 +146,10 @@ func (km *Manager) RetireShares() {
 	km.sweepShares(cl)
 }
 
-// sweepShares destroys HSM keys that have no share file. It runs once per deal, when that deal has
-// replaced all earlier ones and this node can read its share. Before that, a missing file may only
-// mean that the disk is not mounted.
+// sweepShares destroys HSM keys that were created to encrypt a Shamir share whose file does not
+// exist. It runs once per deal (set of shares), after that deal has replaced all earlier deals. It
+// also requires that this node can read its current share. Otherwise the files might be missing
+// only because the disk is not mounted.
 func (km *Manager) sweepShares(cl fsm.Cluster) {
 	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || km.Shares.swept == cl.Deal {
 		return

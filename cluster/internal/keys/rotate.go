@@ -20,18 +20,22 @@ const rotationCheckInterval = time.Second
 const (
 	rewrapBatchSize = fsm.MaxRewraps // maximum data keys per rewrap record
 	rewrapBytes     = 128 << 10      // maximum bytes per rewrap record
-	// retireAfter is how long a key generation is kept after its last data key was rewrapped. A
-	// secret read in progress may still need it.
+	// retireAfter is how long an old generation of a vault's key is kept after it has stopped
+	// wrapping any data key. A read of a secret that is still in progress may need the old
+	// generation.
 	retireAfter = 5 * time.Second
 	// rewrapRetryInterval is the wait before retrying a vault whose remaining data keys could not
 	// be unwrapped.
 	rewrapRetryInterval = time.Minute
 )
 
-// rotator rotates the cluster's own keys during one term. It starts scheduled rotations and rotates
-// vault keys. It also rewraps every data key that is wrapped by an old generation of its vault's
-// key; secret values are never re-encrypted. The dealer rotates the root key and the node shares,
-// and package membership renews certificates.
+// rotator rotates the cluster's own keys during one leader term. It starts scheduled rotations and
+// rotates vault keys. After a vault's key is rotated, it rewraps the vault's data keys, which means
+// encrypting them with the new key. The secret values, which the data keys encrypt, are never
+// re-encrypted.
+//
+// Other rotations happen elsewhere: the dealer type rotates the root key and the node shares, and
+// package membership renews certificates.
 //
 // The replicated state records which rotations are due. The fields here are only an optimization,
 // and a new leader starts without them.
@@ -39,14 +43,14 @@ type rotator struct {
 	*Manager
 	term *replica.Term
 
-	cursor map[string]string    // position of the current rewrap pass, by vault
+	cursor map[string]string    // position of the current scan for data keys to rewrap, by vault
 	idle   map[string]time.Time // time at which the old key generations became unused, by vault
-	stuck  map[string]stuckPass // last rewrap pass that made no progress, by vault
+	stuck  map[string]stuckPass // last scan that could not rewrap any data key, by vault
 	busy   bool                 // whether to run the next step without waiting
 }
 
 type stuckPass struct {
-	to uint32 // key generation that the pass rewraps to
+	to uint32 // key generation to which the scan tried to rewrap the data keys
 	at time.Time
 }
 
@@ -62,13 +66,13 @@ func (km *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
 		}
 		looked = time.Now()
 		now := t.Now()
-		var errs []error // a failed rotation does not block the others
+		var errs []error // collect errors, so that one failed rotation does not block the remaining rotations
 		for _, k := range km.store.KeyRotations() {
 			if err := r.step(ctx, k, now); err != nil {
 				errs = append(errs, fmt.Errorf("rotate %s: %w", k.Name, err))
 			}
 		}
-		errs = append(errs, r.commitOperators(ctx), r.rewrap(ctx))
+		errs = append(errs, r.commitKeyHolders(ctx), r.rewrap(ctx))
 		return errors.Join(errs...)
 	})
 }
@@ -92,8 +96,8 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// CheckRotatable returns an error if the keys named by subject cannot be rotated now. Apply makes
-// the same check.
+// CheckRotatable returns an error if the keys that the subject argument names cannot be rotated
+// now. The state machine repeats this check when it applies the rotation.
 func (km *Manager) CheckRotatable(subject string) error {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -122,7 +126,7 @@ func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) er
 	case k.Name == fsm.KeyCertificates:
 		for _, m := range r.store.Members() {
 			if replica.IsTrusted(m) && !issuedSince(m, k.Due) {
-				return nil // the reconcile task in package membership is still renewing certificates
+				return nil // not finished yet: package membership has not renewed this member's certificate
 			}
 		}
 	case k.Name == fsm.KeyVaults, single:
@@ -140,25 +144,26 @@ func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) er
 	return r.recordProgress(ctx, fsm.KeyRotationBegin{Name: k.Name, Done: true}, "finished")
 }
 
-// vaultOf returns the vault named by a rotation subject or a key purpose, if any.
+// vaultOf extracts NAME from a key name of the form "vault/NAME". It returns false for any other
+// key name.
 func vaultOf(subject string) (string, bool) {
 	vault, ok := strings.CutPrefix(subject, "vault/")
 	return vault, ok && vault != ""
 }
 
-// beginScheduled starts a rotation that is due. If that is not possible now, it skips to the next
-// scheduled time.
+// beginScheduled starts a rotation that is due. If the rotation cannot start now, it is skipped
+// until its next scheduled time.
 func (r *rotator) beginScheduled(ctx context.Context, k fsm.KeyRotation, next int64) error {
 	body := fsm.KeyRotationBegin{Name: k.Name, Next: next}
-	if k.Name == fsm.KeyOperatorShares {
-		if waiting, _ := r.store.OperatorSets(); waiting == nil {
-			offer, err := r.OperatorsBody(nil, 0)
+	if k.Name == fsm.KeyKeyHolderShares {
+		if waiting, _ := r.store.KeyHolderSets(); waiting == nil {
+			offer, err := r.KeyHoldersBody(nil, 0)
 			if err == nil {
 				offer.Next = next
 				_, err := r.term.Propose(ctx, &offer, rotationAudit(k.Name, "scheduled"))
 				return err
 			}
-			r.log.Error("skipped a scheduled rotation of the operator shares", "error", err)
+			r.log.Error("skipped a scheduled rotation of the key holder shares", "error", err)
 		}
 		body.Skip = true
 		return r.recordProgress(ctx, body, "skipped")
@@ -199,8 +204,9 @@ func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) er
 	return err
 }
 
-// VaultKeyBody generates the next generation of a vault's key. The caller authorizes and proposes
-// the record. The leader then rewraps the vault's data keys.
+// VaultKeyBody generates the next generation of a vault's key, and returns the record that adds it.
+// The caller authorizes and proposes the record. The leader then rewraps the vault's data keys with
+// the new generation.
 func (km *Manager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
 	ring, err := km.Keyring()
 	if err != nil {
@@ -214,8 +220,8 @@ func (km *Manager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
 	return fsm.KeyAdd{Key: ToStoredKey(key, km.store.Time())}, nil
 }
 
-// rewrap does one bounded step for the first vault that needs it: it rewraps a batch of data keys,
-// or retires a generation.
+// rewrap does a limited amount of work for the first vault that still has an old key generation. It
+// either rewraps one batch of data keys, or deletes a generation that is no longer used.
 func (r *rotator) rewrap(ctx context.Context) error {
 	r.busy = false
 	older := make(map[string][]fsm.WrappedKey)
@@ -264,8 +270,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		bind := envelope.Bind{Cluster: cl.ID, Vault: v.Name, Path: stale.Path, Version: uint64(stale.Version)}
 		moved, err := envelope.Rewrap(ring, bind, envelope.Sealed(stale.Data), v.Generation)
 		if err != nil {
-			// Nothing is lost: the data key stays wrapped by the old generation, which is therefore
-			// not retired.
+			// Skipping this data key loses nothing. It stays wrapped by the old generation of the
+			// vault's key, and a generation that is in use is not deleted.
 			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name,
 				stale.Data.Generation, err)
 			continue
@@ -274,7 +280,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 			Path: stale.Path, Version: stale.Version, From: stale.Data.Generation, WrappedKey: moved.WrappedKey,
 		})
 		if size += len(stale.Path) + len(moved.WrappedKey) + 16; size > rewrapBytes {
-			r.cursor[v.Name] = "" // the next pass takes the rest
+			// the batch is full; restart the scan next time to find the remaining data keys
+			r.cursor[v.Name] = ""
 			break
 		}
 	}

@@ -15,10 +15,10 @@ import (
 
 // rootRotation is a new root key that has not been committed yet.
 //
-// Anyone with enough shares of an old deal (a set of Shamir shares) and an old log or backup can
-// always recover that deal's root key. So the root key is rotated when a member that holds a share
-// is removed, and when the threshold increases. A single record commits the new root key, its deal
-// and new vault keys.
+// Resharing alone does not invalidate old Shamir shares. Together with an old log or backup, enough
+// old shares can always recover the root key that they were created for. So the root key is rotated
+// when a member that holds a share is removed, and when the share threshold increases. A single
+// record commits the new root key, its deal (set of shares) and new vault keys.
 type rootRotation struct {
 	root       keyring.Root
 	generation uint32
@@ -36,8 +36,9 @@ type nextRoot struct {
 	root keyring.Root
 }
 
-// rootRotationDue reports whether the root key must be rotated: a rotation was requested, a former
-// member holds a share of the current deal, or the next deal has a higher threshold.
+// rootRotationDue reports whether the root key must be rotated. That is the case if a rotation was
+// requested, if a former member holds one of the current Shamir shares, or if the next set of
+// shares will have a higher threshold.
 func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
 	if km.rotationRequested(fsm.KeyRoot) && (cl.Deal != 0 || len(members) == 1) {
 		return true
@@ -54,39 +55,46 @@ func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, thresho
 	}
 	for _, id := range deal.Members {
 		i := slices.IndexFunc(members, func(m fsm.Member) bool { return m.ID == id })
-		if i < 0 || threshold == 0 && members[i].NonVoter { // with threshold 0, no later reshare will exclude the demoted member
+		// Rotate if a share belongs to a removed member. Also rotate if it belongs to a demoted
+		// member and no new shares are planned (threshold 0), because nothing else would invalidate
+		// that share.
+		if i < 0 || threshold == 0 && members[i].NonVoter {
 			return true
 		}
 	}
 	return false
 }
 
-// rotationRequested reports whether a manual or scheduled rotation of subject is outstanding.
+// rotationRequested reports whether a manual or scheduled rotation of the named key is pending.
 func (km *Manager) rotationRequested(subject string) bool {
 	k, ok := km.store.KeyRotation(subject)
 	return ok && k.Due != 0
 }
 
 // rotateRootWithoutShares rotates the root key when too few voters remain to hold Shamir shares of
-// it. Afterwards only operators can unseal the cluster.
+// it. Afterwards only key holders can unseal the cluster.
 func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) error {
 	r := newRootRotation(cl)
 	defer r.wipe()
 	if err := d.commitRoot(ctx, cl, r, 0, nil); err != nil {
 		return fmt.Errorf("rotate the root key without new shares for nodes: %w", err)
 	}
-	d.log.Warn("the root key was rotated without node shares: only operators can unseal, until there are three voters again")
+	d.log.Warn("the root key was rotated without node shares: only key holders can unseal, until there are three voters again")
 	return nil
 }
 
 // commitRoot commits a new root key together with the deal (set of Shamir shares) that has the
-// given number, or with no deal if the number is 0. The record contains every key rewrapped, new
-// generations of the vault, gossip and audit keys, and the root key encrypted to the operators'
-// key. If a key was added meanwhile, Apply rejects the record and the next reshare retries.
+// given number, or with no deal if the number is 0. The record contains:
+//   - all existing keys, wrapped under the new root key;
+//   - new generations of the vault, gossip and audit keys;
+//   - the new root key, encrypted to the key holders' public key.
 //
-// The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, keep their
-// generation. Replacing them would mean rewriting every record that they protect. To read them from
-// an old log, an attacker needs the old root key, and so a quorum of the old HSMs.
+// If a key was added meanwhile, the state machine rejects the record, and the next reshare tries
+// again.
+//
+// The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, are rewrapped but
+// not replaced. Replacing them would mean rewriting every record that they protect. To read these
+// keys from an old log, an attacker needs the old root key, which takes a quorum of the old HSMs.
 func (d *dealer) commitRoot(
 	ctx context.Context, cl fsm.Cluster, r *rootRotation, number uint64, provers []string,
 ) error {
@@ -94,7 +102,9 @@ func (d *dealer) commitRoot(
 	if err != nil {
 		return err
 	}
-	if err := verifyCluster(ring, cl); err != nil { // the cluster record names the key to which the new root key is encrypted
+	// the new root key will be encrypted to a public key from the cluster record, so that record
+	// must be authentic
+	if err := verifyCluster(ring, cl); err != nil {
 		return err
 	}
 	body := fsm.RootKeyRotate{Deal: number, Provers: provers, RootGeneration: r.generation}
@@ -102,18 +112,18 @@ func (d *dealer) commitRoot(
 	if body.Keys, next.AuditGeneration, err = d.rewrap(ring, cl, r); err != nil {
 		return err
 	}
-	deal, err := OperatorDeal(cl)
+	deal, err := KeyHolderDeal(cl)
 	if err != nil {
 		return err
 	}
 	id := r.root.ID()
 	body.RootID = id[:]
-	if body.OperatorRoot, err = keyring.SealForOperators(cl.OperatorKey, r.root, keyring.Context{
+	if body.KeyHolderRoot, err = keyring.SealForKeyHolders(cl.KeyHolderKey, r.root, keyring.Context{
 		Cluster: cl.ID, Generation: r.generation, Deal: deal.ID,
 	}); err != nil {
 		return err
 	}
-	next.RootGeneration, next.RootID, next.OperatorRoot = body.RootGeneration, body.RootID, body.OperatorRoot
+	next.RootGeneration, next.RootID, next.KeyHolderRoot = body.RootGeneration, body.RootID, body.KeyHolderRoot
 	if body.MAC, err = replica.ComputeMAC(ring, next, next); err != nil {
 		return err
 	}
@@ -133,8 +143,8 @@ func (d *dealer) commitRoot(
 	return nil
 }
 
-// rewrap wraps every key under a new root key, and adds new generations of the keys that rotate
-// with it. The result is in storage order.
+// rewrap wraps every key under a new root key, and adds new generations of the vault, gossip and
+// audit keys. The result is in the order in which the state stores keys.
 func (d *dealer) rewrap(
 	ring *keyring.Keyring, cl fsm.Cluster, r *rootRotation,
 ) (keys []fsm.WrappedKey, auditGeneration uint32, err error) {

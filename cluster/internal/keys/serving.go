@@ -27,8 +27,9 @@ import (
 
 const servingName = "serving-keys"
 
-// ServingKeys sign TLS handshakes with clients, which keeps that load off the HSM. A node unwraps
-// them once, at startup:
+// ServingKeys are the private keys that a node uses in TLS handshakes with clients. They are held
+// in memory, so that handshakes do not load the HSM. The node decrypts them once, at startup, from
+// this file:
 //
 //	DataDir/serving-keys   JSON list of PKCS#8 keys, newest first, wrapped by the HSM (seal.WriteFile)
 //
@@ -48,8 +49,9 @@ type ServingKeys struct {
 	cert       *tls.Certificate
 }
 
-// OpenServingKeys loads the keys, or generates one. It writes nothing, because the node may have
-// been started with another node's HSM.
+// OpenServingKeys loads the node's TLS keys, or generates a new key in memory if it cannot. It does
+// not write the key file yet. The node may have been started with another node's HSM by mistake,
+// and writing the file would then destroy the real keys.
 func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, error) {
 	s := &ServingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
 	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
@@ -69,7 +71,7 @@ func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, err
 }
 
 func (s *ServingKeys) decode(b []byte) error {
-	unknown := fmt.Errorf("%s has an unknown format: delete it, and the node makes a new key", s.path)
+	unknown := fmt.Errorf("%s has an unknown format: delete it, and the node generates a new key", s.path)
 	var list [][]byte
 	if json.Unmarshal(b, &list) != nil || len(list) == 0 {
 		return unknown
@@ -93,7 +95,8 @@ func (s *ServingKeys) newest() (crypto.Signer, bool) {
 	return s.keys[0], s.saved
 }
 
-// Offer returns the PKIX public key for the leader to certify, or nil if it is not saved yet.
+// Offer returns the newest serving key's public key in PKIX form, so that the leader can issue a
+// certificate for it. It returns nil if the key has not been saved to disk yet.
 func (s *ServingKeys) Offer() []byte {
 	if key, saved := s.newest(); saved {
 		return publicOf(key)
@@ -163,7 +166,9 @@ func (km *Manager) RunServingKeyLoop() {
 			return nil
 		}
 		now := km.replica.Now()
-		if time.Since(renewed) < 24*time.Hour { // if the clock is far ahead, every new certificate looks due
+		// For a day after a renewal, use cluster time instead of the local clock. If the local
+		// clock is far ahead, each new certificate would look old and be renewed again at once.
+		if time.Since(renewed) < 24*time.Hour {
 			now = time.UnixMilli(km.store.Time())
 		}
 		renew := CertificateHasKey(m, km.Serving.Offer()) && km.needsCertificate(m, now)
@@ -183,16 +188,18 @@ func CertificateHasKey(m fsm.Member, key []byte) bool {
 	return err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, key)
 }
 
-// ServingKey returns the SHA-256 of the PKIX key that clients pin to initialize a cluster at this
-// node. Until the node is a member, the key changes at every start.
+// ServingKey returns the SHA-256 fingerprint of this node's public TLS key (PKIX). Before a cluster
+// and its CA exist, clients pin this fingerprint to authenticate the node. Until the node is a
+// member, the key changes at every start.
 func (km *Manager) ServingKey() [32]byte {
 	key, _ := km.Serving.newest()
 	return sha256.Sum256(publicOf(key))
 }
 
-// ClientCertificate returns the certificate that this node presents to clients: the first of its
-// certificates for which it has the key. Until the CA has issued one, it is self-signed, and the
-// bootstrap file pins it. ClientCertificate does not call the HSM.
+// ClientCertificate returns the TLS certificate that this node presents to clients. That is the
+// first of the node's certificates for which it has the private key. Until the CA has issued a
+// certificate, the result is self-signed, and clients authenticate it by the key fingerprint in the
+// bootstrap file. ClientCertificate does not call the HSM.
 func (km *Manager) ClientCertificate() (*tls.Certificate, error) {
 	m, _ := km.store.Member(km.cfg.ID)
 	s := km.Serving

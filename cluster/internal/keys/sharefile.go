@@ -20,14 +20,14 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// ShareFiles stores this node's share of each deal that is still needed:
+// ShareFiles stores this node's share of each deal (set of Shamir shares) that is still needed:
 //
 //	DataDir/shares/<deal number>   format(1) deal(8) share wrapped by HSM key share-<deal in hex>
 //
 // A share file is written under a temporary name, synced and renamed, and the directory is synced.
-// The file is then read back and unwrapped. A crash leaves a complete file or none, and possibly an
-// HSM key without a file, which sweep destroys. To destroy a share, its HSM key is destroyed first,
-// because the file cannot be decrypted without it.
+// The file is then read back and decrypted. A crash leaves either a complete file or no file. It
+// may also leave an HSM key without a file, which the sweep method destroys later. To destroy a
+// share, its HSM key is destroyed first, which makes the file undecryptable.
 type ShareFiles struct {
 	dir  string
 	seal seal.Seal
@@ -36,24 +36,28 @@ type ShareFiles struct {
 
 	probeMu sync.Mutex            // guards probes
 	probes  map[uint64]shareProbe // cached results of canOpen
-	swept   uint64                // number of the current deal at the last sweep; used only by RetireShares
+	// number of the share set that was current when unused HSM keys were last destroyed; used only
+	// by RetireShares
+	swept uint64
 }
 
-// shareProbe is the result of decrypting a share file, with the file's modification time.
+// shareProbe caches whether a share file could be decrypted. It includes the file's modification
+// time, to detect changes.
 type shareProbe struct {
 	at       time.Time
 	modified time.Time
 	readable bool
 }
 
-const probeTTL = 20 * time.Second // results are cached because decryption uses the HSM
+const probeTTL = 20 * time.Second // how long a shareProbe is cached, to save HSM calls
 
 const shareFileFormat = 1
 
 var errShareFile = errors.New("this node's share file is damaged; the next deal replaces it")
 
-// openShareFiles removes temporary files. It destroys no HSM keys, because an empty directory may
-// be an unmounted disk.
+// openShareFiles opens the share directory and removes temporary files. It does not destroy HSM
+// keys that lack a share file, because the directory may be empty only because its disk is not
+// mounted.
 func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	f := &ShareFiles{dir: dir, seal: s, node: node, probes: make(map[uint64]shareProbe)}
 	left, err := filepath.Glob(filepath.Join(dir, "*.tmp*"))
@@ -68,8 +72,9 @@ func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	return f, nil
 }
 
-// sweep destroys HSM keys of deals that have no file and are not in keep. Aborted deals and lost
-// files leave such keys.
+// sweep destroys leftover HSM keys, which remain after an aborted reshare or the loss of a share
+// file. It keeps a key if its deal (set of Shamir shares) has a share file or is listed in the keep
+// argument.
 func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed []seal.Handle, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -106,8 +111,8 @@ func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed
 	return destroyed, nil
 }
 
-// canOpen reports whether this node's share of a deal exists and can be decrypted. It returns true
-// if the HSM is unavailable.
+// canOpen reports whether this node's share of a deal (a set of Shamir shares) exists and can be
+// decrypted. If the HSM is unavailable, it assumes that the share is intact and returns true.
 func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Deal) bool {
 	info, err := os.Stat(f.file(number))
 	if err != nil {
@@ -133,7 +138,8 @@ func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Dea
 	return !lost
 }
 
-// Deals returns the numbers of the deals that have a share file, oldest first.
+// Deals returns the numbers of the deals (sets of Shamir shares) for which this node has a share
+// file, oldest first.
 func (f *ShareFiles) Deals() ([]uint64, error) {
 	entries, err := os.ReadDir(f.dir)
 	if err != nil {
@@ -165,8 +171,9 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 	return deal, b[9:], nil
 }
 
-// Put stores a share, reads it back from disk through the HSM, and returns that copy. Proofs are
-// computed from the copy.
+// Put stores a share, reads it back from disk through the HSM, and returns that copy. The caller
+// computes its proof of possession from the copy, so the proof shows that the stored share is
+// readable.
 func (f *ShareFiles) Put(
 	ctx context.Context, number uint64, deal shares.Deal, share shares.Share,
 ) (shares.Share, error) {
@@ -199,8 +206,8 @@ func (f *ShareFiles) Put(
 	return back, nil
 }
 
-// get returns this node's share of a deal, checked against the deal's commitments. The error is
-// fs.ErrNotExist if this node has none.
+// get returns this node's share of a deal (a set of Shamir shares), after verifying it against the
+// deal's public commitments. The error is fs.ErrNotExist if this node has no such share.
 func (f *ShareFiles) get(ctx context.Context, number uint64, deal shares.Deal) (shares.Share, error) {
 	id, wrapped, err := f.read(number)
 	if err != nil {

@@ -16,13 +16,14 @@ import (
 
 // Unseal methods, as recorded in fsm.Unsealed.
 const (
-	MethodQuorum       = "quorum"
-	MethodOperators    = "operators"
-	MethodRootTransfer = "handover" // by the node where operators entered their shares
+	MethodQuorum     = "quorum"
+	MethodKeyHolders = "key-holders"
+	// the node received the root key from a node that key holders had unsealed
+	MethodRootTransfer = "root-transfer"
 )
 
-// RunUnsealLoop implements auto-unseal: whenever this node is sealed and eligible, it requests
-// shares from other nodes.
+// RunUnsealLoop implements auto-unseal. Whenever this node is sealed, it requests Shamir shares of
+// the root key from other nodes, provided that CanUnseal allows it.
 func (km *Manager) RunUnsealLoop() {
 	const first, maxWait = 100 * time.Millisecond, 5 * time.Second
 	pause := first
@@ -47,12 +48,14 @@ func (km *Manager) RunUnsealLoop() {
 			}
 			continue
 		}
-		if !km.replica.CatchUp.CaughtUp() { // a lagging node would time out waiting for its unseal record, and each attempt adds audit records
+		// Wait until this node has caught up with the leader's log. Before that, unseal attempts
+		// would time out, and each would still add audit records.
+		if !km.replica.CatchUp.CaughtUp() {
 			replica.Pause(km.replica.Ctx, first)
 			continue
 		}
 		if now, possible := km.currentUnsealInputs(); !possible || now != inputs || !km.Sealed() {
-			continue // the state changed while this node caught up
+			continue // the replicated state changed during the wait, so start over
 		}
 		ctx, cancel := context.WithTimeout(km.replica.Ctx, 20*time.Second)
 		err := km.unsealByQuorum(ctx)
@@ -73,8 +76,9 @@ func (km *Manager) RunUnsealLoop() {
 	}
 }
 
-// unsealInputs identifies the state on which other nodes base their decision to release a share.
-// Retrying a denied request is pointless until this state changes.
+// unsealInputs identifies the versions of this node's member record and of the current Shamir
+// shares. Other nodes decide from these whether to send their shares, so a denied request is not
+// worth retrying until one of them changes.
 type unsealInputs struct{ member, deal uint64 }
 
 // currentUnsealInputs returns the current unsealInputs, and whether this node is allowed to request
@@ -92,7 +96,7 @@ func (km *Manager) CanUnseal() bool {
 }
 
 // waitToRetryUnseal waits before the next unseal attempt. It returns true when the pause has
-// elapsed, or false as soon as the unseal inputs differ from the given ones.
+// elapsed. It returns false early if the current unsealInputs differ from the `was` argument.
 func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -111,7 +115,8 @@ func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool
 	}
 }
 
-// unsealByQuorum unseals this node with shares of the current deal, starting with its own.
+// unsealByQuorum unseals this node by combining enough of the members' Shamir shares, starting with
+// its own share.
 func (km *Manager) unsealByQuorum(ctx context.Context) error {
 	cl, _ := km.store.Cluster()
 	if cl.Deal == 0 {
@@ -151,8 +156,8 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 	return km.unsealWith(ctx, root, cl, MethodQuorum)
 }
 
-// parseDeal reads the public part of a deal: its threshold, and the commitments that each share is
-// checked against.
+// parseDeal decodes the public part of a deal (a set of Shamir shares): its threshold, and the
+// commitments that each share is checked against.
 func parseDeal(stored fsm.Deal) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(stored.Body); err != nil {
 		return deal, fmt.Errorf("deal %d: %w", stored.Number, err)
@@ -166,9 +171,9 @@ func WipeShares(list []shares.Share) {
 	}
 }
 
-// collectShares requests and verifies the needed number of shares from the deal's members. Every
-// released share is audited, so it asks only that many members at first, and one more for each
-// failure.
+// collectShares requests Shamir shares from other members, and verifies them, until it has the
+// needed number. Each share that a member sends adds an audit record. So collectShares starts with
+// the minimum number of members, and asks one more member after each failure.
 func (km *Manager) collectShares(
 	ctx context.Context, stored fsm.Deal, deal shares.Deal, need int,
 ) ([]shares.Share, error) {
@@ -282,8 +287,9 @@ func (km *Manager) activateKeys(
 	return nil
 }
 
-// unsealedCommand returns the unseal record of a node. It includes the version of the cluster
-// record, so that it cannot undo a later `hizo cluster seal`.
+// unsealedCommand returns the record that reports a node as unsealed. The record includes the
+// version of the cluster record that the node saw. This lets the state machine detect a delayed
+// unseal record, which must not undo a later `hizo cluster seal`.
 func unsealedCommand(by, node, method string, cl fsm.Cluster) fsm.Command {
 	return replica.NodeCommand(by, &fsm.Unsealed{
 		Node: node, Method: method, Changed: cl.Changed,
@@ -302,10 +308,10 @@ func (km *Manager) HandleClusterChange() {
 		return
 	}
 	if cl.Sealed {
-		km.operator.clear()
+		km.keyHolder.clear()
 		km.calls.clear()
 		if km.Seal() {
-			km.log.Warn("sealed: the cluster was sealed; operators' shares unseal it")
+			km.log.Warn("sealed: the cluster was sealed; key holders' shares unseal it")
 		}
 	}
 	km.adoptRootKey(cl)

@@ -23,15 +23,16 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// JoinServer serves unauthenticated nodes, which have proven only that they hold a key. It audits a
-// few rejections per source network individually, and counts the rest.
+// JoinServer handles requests to join the cluster. The callers are unauthenticated: they have
+// proven only that they hold some private key. For each source network, the first few rejections
+// get their own audit records, and further rejections are only counted.
 type JoinServer struct {
 	peerpb.UnimplementedJoiningServer
 	manager    *Manager
 	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits a record through the leader
 	attempts   *limit.Limiter
 	records    *limit.Limiter // rate limit for rejections that are audited individually
-	malformed  limit.Refusals
+	malformed  limit.Rejections
 	logLimiter *rate.Limiter // rate limit for log lines
 }
 
@@ -42,7 +43,8 @@ var (
 	joinRecords = limit.LimiterConfig{
 		Address: limit.Rate{Every: time.Minute, Burst: 5}, Total: limit.Rate{Every: 30 * time.Second, Burst: 100},
 	}
-	joinSummaries = limit.Rate{Every: time.Minute, Burst: 10} // limits summary records during a sustained flood
+	// rate limit for the audit records that summarize rejected join attempts
+	joinSummaries = limit.Rate{Every: time.Minute, Burst: 10}
 )
 
 const (
@@ -51,10 +53,10 @@ const (
 )
 
 func NewJoinServer(r *Manager, forward func(context.Context, fsm.Command) (fsm.Result, error)) *JoinServer {
-	nobody := limit.NewKnownNetworks(nil) // empty set, so all joining nodes count as unknown networks
+	noNetworks := limit.NewKnownNetworks(nil) // no source network gets preferential rate limits
 	return &JoinServer{
 		manager: r, forward: forward, logLimiter: limit.LogLines(),
-		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),
+		attempts: limit.NewLimiter(joinAttempts, noNetworks), records: limit.NewLimiter(joinRecords, noNetworks),
 	}
 }
 
@@ -80,8 +82,8 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 	if err == nil {
 		return reply, nil
 	}
-	if refused, ok := errors.AsType[*joinRejectedError](err); ok && s.records.Allow(from, "").OK {
-		if lost := s.auditRejections(ctx, "node/"+req.Node, refused.why+" key="+shortHex(caller.Key[:]), 1,
+	if rejected, ok := errors.AsType[*joinRejectedError](err); ok && s.records.Allow(from, "").OK {
+		if lost := s.auditRejections(ctx, "node/"+req.Node, rejected.why+" key="+shortHex(caller.Key[:]), 1,
 			[]string{limit.Network(from).String()}); lost != nil {
 			return nil, lost
 		}
@@ -90,14 +92,15 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 		s.malformed.Add(from)
 	}
 	if s.logLimiter.Allow() {
-		s.manager.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]),
+		s.manager.log.Warn("rejected a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]),
 			"from", from, "error", err)
 	}
 	return nil, err
 }
 
 // auditRejections commits one audit record that summarizes a number of rejected join attempts. The
-// source networks are encrypted, so only Auditors can see them.
+// source networks go into the record's encrypted part, which only users with the Auditor role can
+// read.
 func (s *JoinServer) auditRejections(
 	ctx context.Context, resource, detail string, count uint32, sources []string,
 ) error {
@@ -120,7 +123,7 @@ func (s *JoinServer) auditRejections(
 	if err == nil {
 		audit.Generation = cl.AuditGeneration
 		audit.Private, err = envelope.SealAudit(ring, cl.AuditGeneration, bind, body)
-	} else { // this node is sealed
+	} else { // a sealed node has no keyring, so it encrypts with the audit public key
 		audit.Private, err = envelope.SealAuditTo(cl.AuditPublicKey, cl.ID, 1, bind, body)
 	}
 	if err != nil {
@@ -133,9 +136,9 @@ func (s *JoinServer) auditRejections(
 	return replica.ResultError(result)
 }
 
-// RunSummaryLoop periodically commits a summary of the rejections that were not audited
-// individually, and of the connections closed by the transport's limits. If the commit fails, the
-// counts carry over.
+// RunSummaryLoop periodically commits an audit record that counts two things: the rejected join
+// attempts that were not audited individually, and the connections that the transport closed
+// because of its limits. If the commit fails, the counts are added to the next summary.
 func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 	tick := time.NewTicker(joinSummaryInterval)
 	defer tick.Stop()
@@ -161,16 +164,16 @@ func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 		if count == 0 || !pace.Allow() {
 			continue
 		}
-		if err := s.auditRejections(ctx, "", "refused, and counted", uint32(min(count, 1<<32-1)), sources); err != nil {
-			s.manager.log.Warn("the count of refused joins could not be recorded yet", "error", err)
+		if err := s.auditRejections(ctx, "", "rejected, and counted", uint32(min(count, 1<<32-1)), sources); err != nil {
+			s.manager.log.Warn("the count of rejected joins could not be recorded yet", "error", err)
 			continue
 		}
 		count, sources = 0, nil
 	}
 }
 
-// admit adds the node with this key as a member, if it presents the secret of a token issued for
-// it.
+// admit adds a joining node as a member, if the request contains the secret of a join token that
+// was issued for that node. The key argument is the fingerprint of the node's public key.
 func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	cl, ok := mm.store.Cluster()
 	if !ok {
@@ -213,8 +216,9 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	}
 	if m, ok := mm.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
 		if slices.Contains(mm.replica.Voters(), req.Node) {
-			// Past quorums relied on this voter's log. Without the log it could help elect a leader
-			// that lacks acknowledged records.
+			// A voter that has lost its log must not rejoin as a voter. Earlier commits counted on
+			// its copy of the log, so with an empty log it could help elect a leader that lacks
+			// committed records.
 			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node +
 				" before it joins again")
 		}
@@ -228,9 +232,10 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	}
 	if m, ok := mm.store.Member(req.Node); ok {
 		return reject("a member has this name, with " + describeKey(m, req.PublicKey) +
-			" key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
+			" key: if its disk is gone, hizo cluster remove " + req.Node + " and create a new token")
 	}
-	// Apply checks these conditions too, but would add an audit record for every attempt.
+	// Reject a used or expired token here. The state machine would reject it too, but would add an
+	// audit record for every attempt.
 	if token.Used {
 		return reject("token was used")
 	}
@@ -255,7 +260,7 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	}
 	switch result.Code {
 	case fsm.CodeOK:
-		mm.RefreshDirectory() // refresh now, because the leader dials the new node right away
+		mm.RefreshDirectory() // update the member addresses now, because Raft is about to dial the new node
 		return mm.joinReply(cl), nil
 	case fsm.CodeUsed:
 		return nil, fmt.Errorf("token was used: %w", replica.ErrJoinToken)
@@ -274,8 +279,8 @@ func describeKey(m fsm.Member, key []byte) string {
 	return "another"
 }
 
-// joinReply builds the response for an admitted node. It lists the members that may open Raft
-// streams to it.
+// joinReply builds the response for an admitted node. The response lists the members from which
+// that node should accept Raft connections.
 func (mm *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
 	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
 	for _, p := range peersOf(mm.store.Members(), mm.mayVote) {
@@ -283,7 +288,8 @@ func (mm *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
 			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})
 		}
 	}
-	// read the index after the members, so that the state at this index includes them
+	// Read the log index after the member list, so that the state at that index contains every
+	// listed member.
 	reply.Index = mm.store.Position().Index
 	return reply
 }

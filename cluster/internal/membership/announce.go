@@ -10,9 +10,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// RunAnnounceLoop sends this node's addresses and feature level to the leader when they differ from
-// the state. It also keeps connections to the other members open, so that elections need no
-// handshakes, and it seals this node if it has been removed.
+// RunAnnounceLoop sends this node's addresses and feature level to the leader whenever they differ
+// from the replicated state. It also keeps connections to the other members open, so that an
+// election does not have to wait for TLS handshakes. If this node has been removed from the
+// cluster, the loop seals it.
 func (mm *Manager) RunAnnounceLoop() {
 	lastLogged := false
 	for range replica.Every(mm.replica.Ctx, time.Second) {
@@ -31,7 +32,9 @@ func (mm *Manager) RunAnnounceLoop() {
 			m.Level != mm.store.HighestLevel() {
 			mm.announce(ctx, m)
 		}
-		if replica.IsTrusted(m) && mm.mayVote(m) { // other members reject streams from untrusted members and non-voters
+		// only trusted voters open connections in advance, because members reject Raft connections
+		// from other nodes
+		if replica.IsTrusted(m) && mm.mayVote(m) {
 			mm.cfg.Transport.Warm(ctx, mm.cfg.Directory.IDs())
 			mm.peers.Warm(mm.cfg.ID, mm.cfg.Directory.IDs())
 		}
@@ -58,14 +61,16 @@ func (mm *Manager) announce(ctx context.Context, m fsm.Member) {
 	}
 }
 
-// HandleAnnouncement commits a member's addresses and feature level if this node leads. The
-// member's MAC covers neither, because they grant no access: members are authenticated by their
-// keys.
+// HandleAnnouncement commits a member's addresses and feature level if this node is the leader.
+// These fields are not covered by the member's MAC, because forging them grants no access: members
+// are authenticated by their keys.
 func (mm *Manager) HandleAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
 	if len(a.PeerAddr) > 255 || len(a.ClientAddr) > 255 || a.PeerAddr == "" {
 		return fmt.Errorf("address: %w", replica.ErrNotAllowed)
 	}
-	if m.PeerAddr != a.PeerAddr && m.ID != mm.cfg.ID { // a false address only makes that member unreachable
+	// The announced address needs no verification. A member that lies about it only makes itself
+	// unreachable.
+	if m.PeerAddr != a.PeerAddr && m.ID != mm.cfg.ID {
 		mm.overrideAddr(m.ID, a.PeerAddr, "says so")
 	}
 	if !mm.replica.IsLeader() {

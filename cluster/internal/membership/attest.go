@@ -16,11 +16,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// attestTimeout bounds an attestation, during which a TPM may have to derive an RSA key.
+// attestTimeout is the timeout of a TPM attestation. It is long because the TPM may have to derive
+// an RSA key.
 const attestTimeout = time.Minute
 
-// Attest verifies that a member's keys are held by a TPM whose certificate chains to roots. The
-// member need not be approved. It returns the errors of attest.Verify.
+// Attest verifies that a member's keys are held by a TPM whose certificate chains to one of the
+// given root CAs. The member does not have to be approved yet. Attest returns the errors of
+// attest.Verify.
 func (mm *Manager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, attestTimeout)
 	defer cancel()
@@ -35,7 +37,7 @@ func (mm *Manager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPoo
 	return attest.Verify(ctx, prover, attest.Expected{Identity: public, Roots: roots, Now: mm.cfg.Clock()})
 }
 
-// Prover returns the TPM of a member, which may be this node.
+// Prover returns an attest.Prover for the TPM of the given member, which may be this node.
 func (mm *Manager) Prover(id string) (attest.Prover, error) {
 	if id != mm.cfg.ID {
 		return peerProver{mm.peers.Client(id)}, nil
@@ -65,8 +67,8 @@ func (p peerProver) Activate(ctx context.Context, c attest.Credential) ([]byte, 
 	return reply.GetSecret(), proverError(err)
 }
 
-// proverError quotes and truncates the other node's message, because that node is not trusted yet
-// and the text is printed on a user's terminal.
+// proverError converts the error of an attestation RPC. It quotes and truncates the remote node's
+// message, because that node is not trusted yet and the text is printed on a user's terminal.
 func proverError(err error) error {
 	switch status.Code(err) {
 	case codes.OK:

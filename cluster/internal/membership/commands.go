@@ -13,8 +13,9 @@ import (
 // The methods in this file build records that change members. The caller authorizes and proposes
 // them.
 
-// ApproveBody returns the record that approves a member, which may then hold a share. key is the
-// PKIX key that the approver verified, and must be the member's.
+// ApproveBody returns the record that approves a member, which may then hold a share of the root
+// key. The key argument is the PKIX public key that the approver verified. It must match the
+// member's key.
 func (mm *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
 	m, err := mm.verifiedMember(id)
 	if err != nil {
@@ -34,7 +35,8 @@ func (mm *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error)
 func (mm *Manager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
 	m, err := mm.verifiedMember(id)
 	if on && errors.Is(err, keyring.ErrMAC) {
-		// keep the invalid MAC, so that the tampered record stays invalid
+		// The member's record was tampered with. Quarantine the member, but keep the invalid MAC,
+		// because a new MAC would make the tampered record look authentic.
 		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil
 	}
 	if err != nil {
@@ -45,8 +47,8 @@ func (mm *Manager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
 	return fsm.Quarantine{ID: id, On: on, MAC: mac}, err
 }
 
-// VoteBody returns the record that promotes a member to voter, or demotes it until it is promoted
-// again.
+// VoteBody returns the record that promotes a member to voter or demotes it to non-voter. A demoted
+// member is not promoted again automatically.
 func (mm *Manager) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
 	m, err := mm.verifiedMember(id)
 	if err != nil {
@@ -63,8 +65,9 @@ func (mm *Manager) MembershipBody(m fsm.Membership) (_ fsm.MembershipSet, err er
 	return fsm.MembershipSet{Membership: m}, err
 }
 
-// verifiedMember returns a member after verifying its MAC. Call it before computing a new MAC,
-// which would otherwise legitimize a record that was tampered with on disk.
+// verifiedMember returns a member's record after verifying its MAC. Call it before computing a new
+// MAC for the record. Otherwise the new MAC could make a record that was tampered with on disk look
+// authentic.
 func (mm *Manager) verifiedMember(id string) (fsm.Member, error) {
 	m, ok := mm.store.Member(id)
 	if !ok {

@@ -18,16 +18,18 @@ func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	return peers
 }
 
-// UsesSeeds reports whether the member list from this node's join response is newer than its state.
+// UsesSeeds reports whether this node still relies on the member list that it received when it
+// joined. It does so until its replicated state has caught up with that list.
 func (mm *Manager) UsesSeeds() bool {
 	seeds := mm.seeds.Load()
 	return seeds != nil && mm.store.Position().Index < seeds.Index
 }
 
-// RefreshDirectory updates the Directory from the state, or from the join response while that is
-// newer. Only then does it close the streams of members that lost access, so that they cannot
-// reconnect. The state is read and the Directory is set under one lock, because a slower caller
-// could otherwise restore a removed key.
+// RefreshDirectory updates the Directory (the transport's member list) from the replicated state,
+// or from the join response while that is newer. It then closes the connections of members that
+// lost access. The update comes first, so that those members cannot reconnect. Calls are
+// serialized, because a slow call could otherwise overwrite a newer Directory and restore a removed
+// key.
 func (mm *Manager) RefreshDirectory() {
 	mm.refreshing.Lock()
 	defer mm.refreshing.Unlock()
@@ -41,8 +43,9 @@ func (mm *Manager) RefreshDirectory() {
 	}
 }
 
-// mayVote reports whether a member should be a voter, or is still one because its demotion waits
-// for a reshare.
+// mayVote reports whether a member is meant to be a voter, or is still a voter in Raft's
+// configuration. A demoted member remains a voter until new Shamir shares have been issued without
+// it.
 func (mm *Manager) mayVote(m fsm.Member) bool {
 	return !m.NonVoter || mm.replica.Raft != nil && slices.Contains(mm.replica.Voters(), m.ID)
 }

@@ -15,7 +15,8 @@ import (
 
 const gossipInterval = 2 * time.Second
 
-// Gossiper runs the gossip protocol for a node. The goroutine of Run owns all fields except hints.
+// Gossiper runs the gossip protocol for a node. Only the goroutine that calls Run may use its
+// fields, except for the hints field.
 type Gossiper struct {
 	replica *replica.Replica
 	cfg     replica.Config
@@ -110,8 +111,9 @@ func (g *Gossiper) step() error {
 	return g.running.Join(others)
 }
 
-// newestKeys returns the newest gossip key and the previous one, which lagging nodes still use. A
-// sealed node reads them from its file, so that it can be discovered too.
+// newestKeys returns the newest gossip encryption key and the previous key, which lagging nodes
+// still use. A sealed node has no keyring, so it reads the keys from a local file. That lets other
+// nodes discover it while it is sealed.
 func (g *Gossiper) newestKeys() ([][]byte, error) {
 	ring, err := g.keys.Keyring()
 	if err != nil { // this node is sealed

@@ -23,8 +23,8 @@ type HealthTracker struct {
 // MemberHealth is the leader's view of one member. Times come from the leader's monotonic clock.
 type MemberHealth struct {
 	Applied          uint64
-	unreachableSince time.Time // zero while the member is reachable
-	stableSince      time.Time // zero unless the member is reachable and caught up
+	unreachableSince time.Time // when the member became unreachable; zero while it is reachable
+	stableSince      time.Time // since when the member has been reachable and caught up; zero if it is not
 	rounds           int       // consecutive polls in which the member was reachable and caught up
 	lag              *Lag
 }
@@ -32,8 +32,8 @@ type MemberHealth struct {
 const (
 	healthInterval = 250 * time.Millisecond
 	healthTimeout  = time.Second
-	// maxPollGap is the longest gap between two polls that is trusted. A longer gap means that the
-	// leader itself was stopped or suspended, so failed calls say nothing about the members.
+	// maxPollGap is the longest expected gap between two polls. A longer gap means that the
+	// leader's own process was suspended, so failed calls do not show that the members are down.
 	maxPollGap = 5 * time.Second
 )
 
@@ -44,7 +44,8 @@ func (h *HealthTracker) Reset() {
 	h.last, h.members = time.Time{}, make(map[string]MemberHealth)
 }
 
-// Poll probes each member once. target is the leader's applied index.
+// Poll probes each of the given members once. The target argument is the leader's applied index,
+// which the members are compared with.
 func (h *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
 	type response struct {
 		id      string
@@ -59,7 +60,7 @@ func (h *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
 		return response{id, applied, err}
 	})
 	if ctx.Err() != nil {
-		return // the term is over, which canceled the calls
+		return // the calls were canceled because this node is no longer the leader
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -70,7 +71,7 @@ func (h *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
 		h.members = make(map[string]MemberHealth)
 	}
 	if now.Sub(began) > maxPollGap {
-		return // the calls timed out because the leader itself was suspended
+		return // discard the results, because this process was probably suspended during the calls
 	}
 	next := make(map[string]MemberHealth, len(results))
 	for _, a := range results {

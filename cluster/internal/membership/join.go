@@ -15,9 +15,10 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// seedFile is the member list from a join response. It decides which nodes may connect until the
-// state has reached Index. Before that, the state is still being replayed: it may lack the current
-// leader and include removed members.
+// seedFile is the member list that a new node receives when it joins. Until the node has applied
+// the log up to Index, this list decides which nodes may connect to it. The node's own state cannot
+// be used yet: while old entries are being applied, it may lack the current leader and include
+// removed members.
 type seedFile struct {
 	Cluster []byte
 	Index   uint64 // Raft index at which Members was read
@@ -65,10 +66,12 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	// An admitted node with a log is already receiving the state. With an empty log, ask again: the
-	// address given earlier may be wrong, or the node was removed and has a new token.
+	// Skip the join request if this node was already admitted and has log entries, because it is
+	// then receiving the state. If its log is still empty, send the request again: the address
+	// given earlier may be wrong, or the node may have been removed and given a new token.
 	if mm.seeds.Load() == nil || mm.replica.Raft.LastIndex() == 0 {
-		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil { // probe the seal before the single-use token is spent
+		// check that the seal device works before using up the single-use join token
+		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil {
 			return err
 		}
 		if err := mm.requestAdmission(ctx, token); err != nil {
@@ -86,7 +89,9 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 		select {
 		case <-changed:
 		case <-look.C:
-			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" { // time out only without contact; receiving the state can take long
+			// Give up only if no leader has contacted this node. Once a leader has, keep waiting,
+			// because receiving the replicated state can take a long time.
+			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" {
 				return mm.unreachableError()
 			}
 		case <-ctx.Done():
@@ -120,8 +125,8 @@ func (mm *Manager) unreachableError() error {
 	return fmt.Errorf("this node was admitted, but the leader cannot reach it at %s: check that address (peers.advertise) and the firewalls", mm.cfg.AdvertisePeer)
 }
 
-// joinViaMembers sends the join request to the members in the token, following their redirects to
-// the leader, until it is accepted or definitely rejected.
+// joinViaMembers sends the join request to the members listed in the token, and follows their
+// redirects to the leader. It retries until the request is accepted or permanently rejected.
 func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFile, error) {
 	public, err := x509.MarshalPKIXPublicKey(mm.cfg.Seal.Identity().Public())
 	if err != nil {

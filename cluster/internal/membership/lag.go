@@ -8,9 +8,9 @@ import (
 const maxLagSamples = 64
 
 // Lag measures replication lag as a duration: how long ago the leader applied the first entry that
-// the node still lacks. A count of entries would say less. At 20,000 records per second a healthy
-// node always lacks some, while at one record per minute a single missing entry can mean a minute
-// of lag.
+// the node still lacks. A count of missing entries would be misleading. At 20,000 records per
+// second a healthy node always lacks some, while at one record per minute a single missing entry
+// can mean a minute of lag.
 type Lag struct {
 	waiting []lagSample // samples whose index the node has not applied yet, oldest first
 }
@@ -20,8 +20,8 @@ type lagSample struct {
 	index uint64 // Raft index that the leader had applied
 }
 
-// Record adds a sample: the index that the leader had applied at a time, and the index that the
-// node has applied now.
+// Record notes that the leader had applied the index `leader` at the given time. The `applied`
+// argument is the index that the lagging node has applied so far.
 func (l *Lag) Record(at time.Time, leader, applied uint64) {
 	l.dropReached(applied)
 	switch {
@@ -43,7 +43,7 @@ func (l *Lag) Behind(applied uint64, now time.Time) time.Duration {
 	return max(0, now.Sub(l.waiting[0].at))
 }
 
-// dropReached deletes the samples that the node has reached.
+// dropReached deletes the samples whose index the node has applied.
 func (l *Lag) dropReached(applied uint64) {
 	done := 0
 	for done < len(l.waiting) && l.waiting[done].index <= applied {

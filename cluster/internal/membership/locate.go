@@ -17,8 +17,8 @@ import (
 //   - at the addresses that gossip shows, and at the configured seeds;
 //   - at the address that a member itself announces.
 //
-// An address is accepted once the member has authenticated there. It is kept in memory until the
-// address in the state changes.
+// An address is accepted once the member has authenticated at that address. It is kept in memory
+// until the member's address in the replicated state changes.
 const (
 	locateInterval = time.Second
 	locateTimeout  = time.Second
@@ -30,7 +30,8 @@ func (mm *Manager) RunLocateLoop() {
 	}
 }
 
-// missingMembers lists the members to search for.
+// missingMembers returns the members whose address this node should search for. Without a leader,
+// that is every other member. On the leader, it is the unreachable members.
 func (mm *Manager) missingMembers() (ids []string) {
 	leader := mm.replica.Leader().ID
 	for _, id := range mm.cfg.Directory.IDs() {
@@ -65,7 +66,8 @@ func (mm *Manager) locate(ctx context.Context) {
 	wg.Wait()
 }
 
-// seedAddrs resolves the configured seeds. A name may stand for several addresses.
+// seedAddrs resolves the configured seed addresses (Config.Seeds). One DNS name may resolve to
+// several addresses.
 func (mm *Manager) seedAddrs(ctx context.Context) (list []string) {
 	if mm.cfg.Seeds == nil {
 		return nil
@@ -136,7 +138,7 @@ func (mm *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []st
 func (mm *Manager) overrideAddr(id, addr, how string) {
 	if mm.cfg.Directory.SetAddr(id, addr) {
 		mm.log.Info("a member is at another address than the state says", "member", id, "address", addr, "how", how)
-		mm.peers.Drop(id) // gRPC would go on dialing the old address
+		mm.peers.Drop(id) // close the connection, because gRPC would keep dialing the old address
 	}
 }
 

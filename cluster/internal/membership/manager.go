@@ -29,14 +29,18 @@ type Manager struct {
 	JoinMu sync.Mutex // serializes Init and Join
 	seed   replica.SealedFile[seedFile]
 
-	offeredKeys sync.Map                 // serving keys (PKIX) offered in health polls, by identity key; read by renewCertificate
-	seeds       atomic.Pointer[seedFile] // cached content of the seed file; nil if this node has not joined
+	// public TLS keys (PKIX) that members want certified, by the member's identity key; see
+	// renewCertificate
+	offeredKeys sync.Map
+	// member list that this node received when it joined; nil if it has not joined
+	seeds atomic.Pointer[seedFile]
 
 	refreshing sync.Mutex // serializes RefreshDirectory
 }
 
-// NewManager returns the membership manager of a replica, and fills the configured Directory.
-// leader is the local node, through which the manager proposes records.
+// NewManager returns the membership manager of a replica, and fills Config.Directory with the
+// current members. The leader argument is the local node, through which the manager proposes
+// records.
 func NewManager(r *replica.Replica, km *keys.Manager, leader replica.Leader) (*Manager, error) {
 	m := &Manager{
 		replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers, keys: km, leader: leader,

@@ -18,7 +18,7 @@ import (
 // Demoted members become non-voters, and removed members are dropped. The task also renews the
 // members' client-facing certificates.
 func (mm *Manager) RunReconcileTask(ctx context.Context, t *replica.Term) {
-	mm.offeredKeys.Clear() // discard keys offered in an earlier term
+	mm.offeredKeys.Clear() // discard the TLS keys that members submitted for certification in an earlier term
 	mm.replica.Reconcile(ctx, func() error {
 		if !mm.replica.Initialized() {
 			return nil
@@ -40,11 +40,14 @@ func (mm *Manager) RunReconcileTask(ctx context.Context, t *replica.Term) {
 	})
 }
 
-// maxOfferedKey limits the size in bytes of a member's serving key, which ends up in the log.
+// maxOfferedKey is the maximum size in bytes of the public TLS key that a member submits for
+// certification. The limit is needed because the key is written to the Raft log.
 const maxOfferedKey = 4 << 10
 
-// renewCertificate issues new certificates if a member offers a new serving key or the names have
-// changed. It never takes the key from the state, where certificates are not covered by a MAC.
+// renewCertificate issues new certificates to a member if the member has submitted a new TLS key,
+// or if the configured DNS names have changed. It certifies only a key that comes directly from the
+// member. It never reuses the key in the stored certificate, because no MAC protects that
+// certificate from tampering.
 func (mm *Manager) renewCertificate(ctx context.Context, t *replica.Term, m fsm.Member) (err error) {
 	var serving []byte
 	if m.ID == mm.cfg.ID {
@@ -55,7 +58,9 @@ func (mm *Manager) renewCertificate(ctx context.Context, t *replica.Term, m fsm.
 	due := len(serving) > 0 && len(serving) <= maxOfferedKey &&
 		(!keys.CertificateHasKey(m, serving) || !keys.CertificateHasNames(m, mm.cfg.ClientNames))
 	if !replica.IsTrusted(m) || !due {
-		return nil // untrusted members get no certificate, which would let them impersonate the cluster
+		// an untrusted member gets no certificate, because it could use one to impersonate the
+		// cluster
+		return nil
 	}
 	if err := mm.keys.VerifyMember(m); err != nil {
 		return err
@@ -111,9 +116,11 @@ func (mm *Manager) settings() fsm.Membership {
 	return settings
 }
 
-// reconcileServers makes at most one configuration change. It passes no previous index to Raft,
-// because raft 1.7.3 does not report one (GetConfiguration().Index() is always 0). That is safe:
-// only this task changes the configuration, sequentially, and Raft accepts no change until the
+// reconcileServers makes at most one change to Raft's configuration.
+//
+// It passes 0 as prevIndex, which disables Raft's check for concurrent changes, because raft 1.7.3
+// does not report the current index (GetConfiguration().Index() is always 0). That is safe: only
+// this task changes the configuration, one change at a time, and Raft accepts no change until the
 // previous one has committed in this term.
 func (mm *Manager) reconcileServers(ctx context.Context, t *replica.Term) error {
 	e := mm.newVoterPlanner(mm.replica.Raft.GetConfiguration().Configuration().Servers)
@@ -147,9 +154,10 @@ func (mm *Manager) reconcileServers(ctx context.Context, t *replica.Term) error 
 	return nil
 }
 
-// cleanUp removes a member that has been unreachable for too long, after an audit record that gives
-// the reason. Apply rejects both records if the settings or a voter have changed since the
-// decision: clean-up may have been disabled, or a voter that the decision relied on removed.
+// cleanUp removes a member that has been unreachable for too long. It first commits an audit record
+// that gives the reason. The state machine rejects both the audit record and the removal if the
+// membership settings or a voter have changed in the meantime. Such a change may have disabled
+// automatic removal, or removed a voter that is needed for quorum.
 func (mm *Manager) cleanUp(ctx context.Context, t *replica.Term, id string, e *VoterPlanner) error {
 	unreachable := mm.Health.UnreachableFor(id, time.Now()).Round(time.Second)
 	reads := []fsm.Read{{Object: fsm.ObjMembership, Index: e.Settings.Changed}}

@@ -20,9 +20,9 @@ import (
 //
 //	"hizojoin_" base64url( format(1) cluster(16) secret(32) { key(32) length(1) addr } … check(4) )
 //
-// A token admits one node, identified by ID and key, once. It lists the addresses and keys of
-// members, so that the new node sends the secret to nobody else. check is a truncated SHA-256 that
-// detects typos.
+// A token is single-use, and admits only the node with a given ID and key. It lists the addresses
+// and keys of members, so that the new node sends the secret only to real members. The check field
+// is a truncated SHA-256 that detects typos.
 type JoinToken struct {
 	cluster [16]byte
 	Secret  [32]byte
@@ -35,7 +35,8 @@ const (
 
 	maxTokenMembers = 16 // maximum members listed in a token; the new node needs to reach only one
 	maxTokenText    = 8 << 10
-	// maximum bytes of an unauthenticated join request: a key, three short strings and a secret
+	// MaxJoinMessage is the maximum size of a join request, in bytes. It is enough for a public
+	// key, three short strings and a secret.
 	MaxJoinMessage = 4 << 10
 )
 
@@ -59,7 +60,8 @@ func (t JoinToken) Text() string {
 func ParseJoinToken(text string) (JoinToken, error) {
 	var t JoinToken
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), joinPrefix)
-	if !ok || len(encoded) > maxTokenText || strings.ContainsAny(encoded, "\r\n") { // package base64 would silently ignore line breaks
+	// reject line breaks here, because the base64 decoder would silently skip them
+	if !ok || len(encoded) > maxTokenText || strings.ContainsAny(encoded, "\r\n") {
 		return t, errTokenText
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(encoded)
@@ -98,9 +100,9 @@ func joinHash(cluster [16]byte, secret []byte) []byte {
 	return sum[:]
 }
 
-// NewJoinToken creates a token for the node with this ID and key fingerprint, and the record that
-// activates it. The caller authorizes and proposes the record. With nonVoter, the node stays a
-// non-voter until it is promoted explicitly.
+// NewJoinToken creates a join token for the node with the given ID and key fingerprint. It also
+// returns the record that activates the token, which the caller authorizes and proposes. If
+// nonVoter is true, the node stays a non-voter until it is promoted explicitly.
 func (mm *Manager) NewJoinToken(
 	node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool,
 ) (string, fsm.JoinTokenPut, error) {

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A leadership transfer queues requests instead of rejecting them, so it costs clients only a few
-// round trips:
+// During a leadership transfer, requests are queued instead of rejected, so clients are delayed by
+// only a few round trips. A transfer has four steps:
 //
 //	choose    pick a voter that is reachable, unsealed and nearly caught up
 //	drain     let the entry in flight commit, and queue new records
@@ -47,17 +47,20 @@ type LeadershipTransfer struct {
 
 // Limits of a leadership transfer.
 const (
-	statusTimeout    = 500 * time.Millisecond // timeout for fetching the candidates' status
-	catchUpSlack     = 64                     // entries by which a successor may lag when the drain starts
-	catchUpTimeout   = 5 * time.Second        // timeout for a named successor to catch up
-	drainTimeout     = time.Second            // timeout for the in-flight entry to commit, while all requests wait
-	newLeaderTimeout = 2 * time.Second        // timeout for learning who the new leader is
-	raftReadyTimeout = 3 * time.Second        // timeout for Raft to accept entries again after a failed transfer
+	statusTimeout = 500 * time.Millisecond // timeout for fetching the candidates' status
+	// number of log entries by which the next leader may lag when the leadership transfer starts
+	catchUpSlack   = 64
+	catchUpTimeout = 5 * time.Second // how long an explicitly chosen next leader has to catch up
+	// how long to wait for the last proposed entry to commit; client requests are blocked meanwhile
+	drainTimeout     = time.Second
+	newLeaderTimeout = 2 * time.Second // timeout for learning who the new leader is
+	raftReadyTimeout = 3 * time.Second // timeout for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the transfer reason given by a leader with a wrong clock. With this reason the
-// successor may be sealed: a leader with a wrong clock accepts no records, so no node could unseal
-// while it leads.
+// ReasonClockSkew is the reason that a leader with a wrong clock gives for transferring leadership.
+// With this reason, even a sealed node may become the next leader. Waiting for an unsealed node
+// could take forever, because unsealing requires a commit, and a leader with a wrong clock accepts
+// no records.
 const ReasonClockSkew = "clock skew"
 
 // TryTransfer is a best-effort Transfer. It does nothing unless this node leads and there is
@@ -97,8 +100,8 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 	return err
 }
 
-// successors returns the possible targets of a transfer. If a voter is named, it waits until that
-// voter is eligible and returns it. Otherwise it returns all candidates, best first.
+// successors returns the voters that could become the next leader, best first. If the `to` argument
+// names a voter, successors waits until that voter is eligible, and returns only that voter.
 func (lt *LeadershipTransfer) successors(ctx context.Context, to string, evenSealed bool) ([]string, error) {
 	voters := lt.replica.Voters()
 	if to != "" {
@@ -132,8 +135,9 @@ type Candidate struct {
 	applied   uint64
 }
 
-// Candidates returns the other voters that are reachable and have enough disk space. They are
-// sorted by: unsealed first, then caught-up preferred leaders, then highest applied index.
+// Candidates returns the other voters that are reachable and have enough disk space, best first.
+// Unsealed voters come before sealed voters. Within each group, preferred leaders that are caught
+// up come first, and then the voters with the highest applied index.
 func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -170,9 +174,10 @@ func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	return found
 }
 
-// waitUntilEligible waits until a voter can take over. A sealed voter could not serve clients, and
-// a lagging one would block all requests until Raft aborts the transfer. evenSealed permits a
-// sealed voter, for a leader that cannot serve clients either.
+// waitUntilEligible waits until a voter is unsealed and caught up, so that it can take over
+// leadership. A sealed leader could not serve clients. A lagging voter would block all requests
+// until Raft aborts the transfer. If evenSealed is true, a sealed voter is accepted; that is meant
+// for a current leader that cannot serve clients either.
 func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, evenSealed bool) error {
 	if m, ok := lt.store.Member(id); !ok || !replica.IsTrusted(m) {
 		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrLeadershipTransfer, id)
@@ -204,9 +209,9 @@ func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, 
 	}
 }
 
-// drainAndTransfer drains the proposer and transfers leadership. Once Raft has started the
-// transfer, canceling ctx has no effect, because nothing may be proposed until it ends. Raft gives
-// up after two election timeouts.
+// drainAndTransfer waits for the proposed entries to commit, and then transfers leadership. Once
+// Raft has started the transfer, canceling ctx has no effect, because proposals must stay paused
+// until the transfer ends. Raft gives up after two election timeouts.
 func (lt *LeadershipTransfer) drainAndTransfer(ctx context.Context, to string) error {
 	defer lt.replica.Proposer.Resume()
 	draining, cancel := context.WithTimeout(ctx, drainTimeout)
@@ -251,8 +256,9 @@ func (lt *LeadershipTransfer) waitForSuccessor(to string) error {
 	}
 }
 
-// waitForRaftReady waits until Raft accepts entries again. After a failed transfer, Raft rejects
-// them until its RPC to the successor has returned (raft.go, leaderLoop).
+// waitForRaftReady waits until Raft accepts entries again after a failed leadership transfer. Raft
+// rejects entries until its RPC to the intended new leader has returned (hashicorp/raft, raft.go,
+// leaderLoop).
 func (lt *LeadershipTransfer) waitForRaftReady() {
 	ctx, cancel := context.WithTimeout(lt.replica.Ctx, raftReadyTimeout)
 	defer cancel()

@@ -37,17 +37,18 @@ const (
 	StepCleanUp                      // remove a member that has been unreachable for too long
 )
 
-// VoterPlanner decides the next change of Raft's configuration from the members in the state, the
-// current configuration and the members' health. It has no side effects, so the simulation uses it
-// too.
+// VoterPlanner decides the next change of Raft's configuration. Its inputs are the members in the
+// replicated state, the current configuration and the members' health. It has no side effects, so
+// the simulation tests can use it too.
 type VoterPlanner struct {
-	Self        string
-	Members     []fsm.Member
-	Servers     map[string]raft.ServerSuffrage
-	deal        fsm.Deal // current set of Shamir shares; zero if there is none
-	Settled     bool     // true if no reshare is in progress or needed
-	Settings    fsm.Membership
-	defaultWait time.Duration // stabilization time if Settings has none
+	Self     string
+	Members  []fsm.Member
+	Servers  map[string]raft.ServerSuffrage
+	deal     fsm.Deal // current set of Shamir shares; zero if there is none
+	Settled  bool     // true if the Shamir shares match the current voters and are not being replaced
+	Settings fsm.Membership
+	// how long a member must stay caught up before promotion, unless Settings overrides it
+	defaultWait time.Duration
 	Health      *HealthTracker
 	Now         time.Time
 }
@@ -84,7 +85,8 @@ func (p *VoterPlanner) NextChange() VoterChange {
 		if _, ok := member[id]; ok {
 			continue
 		}
-		if id == p.Self { // only another leader can remove this node
+		// a leader does not remove itself; it transfers leadership, and the next leader removes it
+		if id == p.Self {
 			return VoterChange{StepTransferLeadership, id}
 		}
 		return VoterChange{StepRemoveServer, id}
@@ -98,8 +100,9 @@ func (p *VoterPlanner) NextChange() VoterChange {
 		if p.Servers[m.ID] != raft.Voter || !m.NonVoter {
 			continue
 		}
-		// Reshare first, then demote. A voter without a share is harmless, but shares that do not
-		// match the voters may fail to unseal the cluster.
+		// Demote a voter only after it no longer holds a Shamir share of the root key. If
+		// non-voters held shares, a quorum of voters might not have enough shares to unseal the
+		// cluster.
 		if rest := replica.Without(voters, m.ID); slices.Contains(p.deal.Members, m.ID) || !p.Settled ||
 			len(rest) == 0 || !p.enoughReachable(rest, replica.Quorum(len(rest))) {
 			continue
@@ -135,7 +138,7 @@ func (p *VoterPlanner) stabilizationTime(voters int) time.Duration {
 
 // nextCleanUp finds a member to remove because it has been unreachable for longer than the settings
 // allow. At least three voters must remain. The reachable voters must form a quorum of the current
-// configuration, and hold enough proven shares to recover the root key.
+// configuration, and must hold enough Shamir shares to recover the root key.
 func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 	after := time.Duration(p.Settings.CleanUpAfter) * time.Millisecond
 	if after <= 0 || !p.enoughReachable(p.deal.Provers, p.deal.Threshold) {
@@ -160,7 +163,7 @@ type QuorumError struct {
 	Unreachable       []string // remaining voters that are unreachable
 	Leaving           []string // reachable voters that are about to be demoted or removed
 	Reachable, Needed int      // remaining voters that are reachable, and the number required
-	DemoteFirst       bool     // whether demoting the member first would make the removal possible
+	DemoteFirst       bool     // true if the member can be removed after it has been demoted to non-voter
 }
 
 func (e *QuorumError) Error() string {
@@ -179,12 +182,15 @@ func (e *QuorumError) Error() string {
 }
 
 // CheckQuorumWithout returns *QuorumError if demoting or removing a member would lose quorum. It
-// probes the other voters. The reachable ones must be a majority of the remaining voters, and
-// enough for the reshare that precedes a demotion. A removed member is disconnected immediately, so
-// for a removal they must also be a majority of the current voters.
+// probes the other voters, and requires the reachable ones to be:
+//   - a majority of the remaining voters;
+//   - for a demotion, enough to complete the reshare that comes first;
+//   - for a removal, also a majority of the current voters, because a removed member is
+//     disconnected immediately.
 //
-// Add VoterReadSet to the record's read set. Otherwise two voters could be removed concurrently,
-// each relying on the other being reachable.
+// The caller must add the objects from VoterReadSet to its command's Reads, so that the command is
+// rejected if a voter changes meanwhile. Otherwise two voters could be removed concurrently,
+// because each check would count the other voter as reachable.
 func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bool) error {
 	// Raft's configuration may not reflect recent demotions and removals yet.
 	leaving := func(m fsm.Member, member bool) bool { return !member || removed && m.NonVoter && m.ID != id }
@@ -195,7 +201,9 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	rest := replica.Without(voters, id)
 	asked := rest
 	if slices.ContainsFunc(rest, func(other string) bool { return leaving(mm.store.Member(other)) }) {
-		asked = voters // probe the departing member only in this case, so that removing a dead node stays fast
+		// Probe the member that is being removed or demoted only if another voter is leaving too.
+		// The member may well be dead, and probing a dead node is slow.
+		asked = voters
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}
 	reachable := make(map[string]bool, len(asked))
@@ -209,8 +217,8 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 		case !reachable[other]:
 			e.Unreachable = append(e.Unreachable, other)
 		case reachable[id] && leaving(mm.store.Member(other)):
-			// The other voter's demotion may have been checked on the assumption that this member
-			// stays.
+			// Do not count another voter that is also being demoted or removed. Its departure may
+			// have been approved on the assumption that the member being checked here would stay.
 			e.Leaving = append(e.Leaving, other)
 		default:
 			e.Reachable++
@@ -237,7 +245,8 @@ func (mm *Manager) IsLastTrustedVoter(id string) bool {
 	})
 }
 
-// VoterReadSet returns the objects on which CheckQuorumWithout and IsLastTrustedVoter depend.
+// VoterReadSet returns the names of the state objects that CheckQuorumWithout and
+// IsLastTrustedVoter read. A command that relies on those checks lists these objects in its Reads.
 func (mm *Manager) VoterReadSet() (objects []string) {
 	for _, id := range mm.replica.Voters() {
 		objects = append(objects, fsm.ObjMember(id))
@@ -256,11 +265,12 @@ func (mm *Manager) ping(ctx context.Context, id string) bool {
 	return err == nil
 }
 
-// settledVoters waits up to a second until no voter is leaving, and returns the voters.
+// settledVoters waits up to a second for Raft's configuration to drop the voters for which the
+// leaving function returns true. It then returns the voters.
 func (mm *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond) // Raft does not signal configuration changes
+	tick := time.NewTicker(10 * time.Millisecond) // poll, because Raft does not signal configuration changes
 	defer tick.Stop()
 	for {
 		voters := mm.replica.Voters()

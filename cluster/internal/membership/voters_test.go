@@ -189,8 +189,8 @@ func TestNextVoterChange(t *testing.T) {
 	}
 }
 
-// However many members are unreachable, clean-up removes a member only if the reachable voters are
-// a majority of the current voters, and if three voters remain.
+// However many members are unreachable, clean-up removes a member only under two conditions: a
+// majority of the current voters is reachable, and at least three voters remain afterward.
 func TestCleanUpKeepsAQuorum(t *testing.T) {
 	for size := 1; size <= 7; size++ {
 		for dead := range size {

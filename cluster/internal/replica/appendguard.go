@@ -22,12 +22,14 @@ const maxAppendBytes = 256 << 10
 // follower from applying an uncommitted entry.
 //
 // A follower may commit only entries that the request proves to match the leader's log: the
-// previous entry and the new ones. hashicorp/raft 1.7.3 and 1.8.0 (raft.go, appendEntries) instead
-// commit up to the end of the follower's own log. If that log ends in a deposed leader's entry, the
-// follower applies it and diverges permanently. So the guard lowers LeaderCommitIndex to the last
-// index of the request (Ongaro and Ousterhout, "In Search of an Understandable Consensus
-// Algorithm", figure 2, AppendEntries, step 5). It does so both when sending and when receiving, so
-// that this node's safety does not depend on the sender.
+// request's entries and those before them. hashicorp/raft 1.7.3 and 1.8.0 (raft.go, appendEntries)
+// instead commit up to the end of the follower's own log. If that log ends in a deposed leader's
+// entry, the follower applies it and diverges permanently.
+//
+// So the guard lowers LeaderCommitIndex to the last index of the request (Ongaro and Ousterhout,
+// "In Search of an Understandable Consensus Algorithm", figure 2, AppendEntries, step 5). It does
+// so both when sending and when receiving, so that this node's safety does not depend on the
+// sender.
 type AppendGuard struct {
 	RaftTransport
 	// returns the position of the latest local snapshot; see appendguard_snapshot.go
@@ -69,29 +71,31 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 	return entries
 }
 
-// AppendEntries sends args with a commit index that is safe even for a follower without the guard.
-// It removes the entries that exceed the size limit from args. Raft resends them with the next
-// request, because it counts only those left in args as sent (replication.go, updateLastAppended).
+// AppendEntries sends the request with a commit index that is safe even for a follower that does
+// not use AppendGuard. It shortens args.Entries in place to fit the size limit. Raft reads
+// args.Entries afterwards to learn what was sent, so it sends the removed entries with the next
+// request (replication.go, updateLastAppended).
 func (g *AppendGuard) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	args.Entries = limitEntries(args.Entries)
-	// copy args: Raft reuses them, and an in-memory transport may still read the request after a
-	// timeout
+	// Send a copy of the request. Raft reuses the original, and an in-memory transport may still be
+	// reading the request after a timeout.
 	args = new(*args)
 	return g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)
 }
 
-// AppendEntriesPipeline always fails, because a pipeline would bypass AppendEntries.
+// AppendEntriesPipeline always fails, because pipelined requests would bypass the checks in
+// AppendGuard.AppendEntries.
 func (g *AppendGuard) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// Consumer returns the incoming requests, with their commit indexes clamped.
+// Consumer returns the incoming requests, with their commit indexes lowered by clampCommitIndex.
 func (g *AppendGuard) Consumer() <-chan raft.RPC { return g.received }
 
-// relay passes incoming requests to Consumer until Close. A request dropped at that point fails or
-// times out in the underlying transport.
+// relay passes incoming requests to the Consumer channel until Close is called. If Close interrupts
+// a request, that request fails or times out in the underlying transport.
 func (g *AppendGuard) relay() {
 	for {
 		select {

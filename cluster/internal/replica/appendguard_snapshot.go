@@ -6,14 +6,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A follower's snapshot can be newer than its leader's, and after lost responses or failed appends
-// the leader can underestimate the follower's progress. hashicorp/raft then rejects appends whose
-// previous entry has been compacted, and reinstalls the leader's older snapshot in a loop until the
-// leader takes a new one.
+// This file works around a snapshot loop in hashicorp/raft. After lost responses or failed appends,
+// a leader can underestimate a follower's progress, and send entries that the follower has already
+// compacted into a snapshot. The follower rejects them, so the leader sends its own snapshot. If
+// that snapshot is older than the follower's, this repeats until the leader takes a new one.
 //
-// Entries in a snapshot are committed, so every later leader has them too (Leader Completeness:
-// Ongaro and Ousterhout, figure 3). The follower can therefore acknowledge them without comparing.
-// Raft still sees each request, and rejects a leader of an earlier term.
+// The fix is for the follower to acknowledge entries that its snapshot covers, without comparing
+// them. Those entries are committed, so every later leader has the same ones (Leader Completeness:
+// Ongaro and Ousterhout, figure 3). Raft still sees each request, and rejects a leader of an
+// earlier term.
 
 // trimToSnapshot returns req without the entries covered by the local snapshot. It does not modify
 // req.
@@ -30,8 +31,9 @@ func (g *AppendGuard) trimToSnapshot(req *raft.AppendEntriesRequest) *raft.Appen
 	return &rest
 }
 
-// skipOlderSnapshot returns rpc unless its snapshot is older than the local one. In that case it
-// returns an empty AppendEntries request, and relays Raft's response to it as the response to rpc.
+// skipOlderSnapshot keeps Raft from installing a snapshot that is older than the local snapshot. It
+// replaces such an InstallSnapshot RPC with an empty AppendEntries RPC, and passes Raft's response
+// back to the sender. Otherwise it returns rpc unchanged.
 func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) raft.RPC {
 	index, term := g.snapshot()
 	if req.LastLogIndex >= index || req.LastLogTerm > term {
@@ -39,7 +41,9 @@ func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotR
 	}
 	response := make(chan raft.RPCResponse, 1)
 	go func() {
-		_, _ = io.Copy(io.Discard, rpc.Reader) // after an error the stream is broken anyway
+		// discard the snapshot data; a read error is ignored, because the connection is then
+		// unusable anyway
+		_, _ = io.Copy(io.Discard, rpc.Reader)
 		select {
 		case a := <-response:
 			var out raft.InstallSnapshotResponse

@@ -35,9 +35,9 @@ func (a *applied) list() string {
 	return strings.Join(a.commands, " ")
 }
 
-// The log of a follower ends in an entry of a deposed leader. The new leader sends it an append
-// without entries, and with a higher commit index. The follower must not apply the old entry. It
-// must apply the new leader's entry when that arrives.
+// A follower's log ends with an uncommitted entry from a deposed leader. The new leader sends an
+// AppendEntries request with no entries and a higher commit index. The follower must not apply the
+// old entry. It must apply the new leader's entry when that arrives.
 func TestUncommittedTailIsNotApplied(t *testing.T) {
 	const deposed, leads = 1, 2 // Raft terms of the old and the new leader
 	log := raft.NewInmemStore()
@@ -100,7 +100,8 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 	}
 }
 
-// A leader lowers the commit index itself, and does not rely on the follower to check it.
+// A leader never sends a commit index beyond the last entry that its request covers. It does not
+// rely on the follower to enforce that limit.
 func TestCommitIndexSent(t *testing.T) {
 	_, trans := raft.NewInmemTransportWithTimeout("leader", time.Minute)
 	to, follower := raft.NewInmemTransport("follower")
@@ -108,9 +109,9 @@ func TestCommitIndexSent(t *testing.T) {
 	guard := NewAppendGuard(trans, noSnapshot)
 	defer guard.Close()
 	var got []uint64
-	answered := make(chan struct{})
+	responded := make(chan struct{})
 	go func() {
-		defer close(answered)
+		defer close(responded)
 		for range 3 {
 			rpc := <-follower.Consumer()
 			got = append(got, rpc.Command.(*raft.AppendEntriesRequest).LeaderCommitIndex)
@@ -131,7 +132,7 @@ func TestCommitIndexSent(t *testing.T) {
 			t.Error("the caller's request was changed")
 		}
 	}
-	<-answered
+	<-responded
 	if want := []uint64{7, 9, 8}; !slices.Equal(got, want) {
 		t.Errorf("commit indexes sent: %v, want %v", got, want)
 	}

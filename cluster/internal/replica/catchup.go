@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// CatchUp retains the log entries that lagging members still need. Raft compacts the log after each
-// snapshot regardless of them, so a member that is slow to install a snapshot would be sent one
-// snapshot after another (hashicorp/raft#452).
+// CatchUp retains the log entries that lagging members still need. On its own, Raft compacts the
+// log after each snapshot, even if a member still needs those entries. A member that is slow to
+// install a snapshot would then be sent one snapshot after another (hashicorp/raft#452).
 //
 // Followers retain the entries too, because one of them may become leader before the member has
 // caught up. Nothing is retained for a member that is simply down. This state is not persisted:
@@ -88,7 +88,8 @@ func (c *CatchUp) RetainedBytes() (most int64) {
 	return most
 }
 
-// run polls lagging members until the node closes, to release the log once they have caught up.
+// run polls lagging members until the node closes, so that their log entries can be compacted once
+// they have caught up.
 func (c *CatchUp) run() {
 	for range Every(c.Ctx, time.Second) {
 		if c.RetainedBytes() > 0 {
@@ -97,18 +98,22 @@ func (c *CatchUp) run() {
 	}
 }
 
-// retainedLog is a log store whose compaction respects CatchUp.
+// retainedLog is a log store that does not compact the entries that CatchUp retains for lagging
+// members.
 type retainedLog struct {
 	*logstore.Store
 	catchUp  *CatchUp
 	snapshot func() (index, term uint64) // returns the position of the latest snapshot
 }
 
-// DeleteRange keeps old entries that a member needs, up to Config.CatchUpBytes. A later call
-// deletes them, because Raft always compacts from the first stored entry.
+// DeleteRange deletes log entries, but keeps up to Config.CatchUpBytes of old entries that a
+// lagging member still needs. A later compaction deletes the kept entries, because Raft always
+// compacts from the first stored entry.
 func (l retainedLog) DeleteRange(from, to uint64) error {
 	c := l.catchUp
-	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low { // deleting entries after the snapshot resolves a log conflict, and is not compaction
+	// Keep no entries if disk space is low. Also keep none if the range extends past the snapshot,
+	// because Raft is then removing conflicting entries rather than compacting.
+	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low {
 		return l.Store.DeleteRange(from, to)
 	}
 	keep := c.pollMembers()
@@ -133,8 +138,9 @@ type snapshotSender struct {
 	catchUp *CatchUp
 }
 
-// InstallSnapshot retains the log after the snapshot. Retention starts when the first byte is read,
-// because Raft also tries to send snapshots to members that are down.
+// InstallSnapshot sends a snapshot to a member, and makes CatchUp retain the log entries that
+// follow it. Retention starts only when the first byte of the snapshot is read, because Raft also
+// tries to send snapshots to members that are down.
 func (s snapshotSender) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest,
 	resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
@@ -153,11 +159,11 @@ func (f onRead) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-// CaughtUp reports whether there is a leader, and this node is less than two seconds behind it. It
-// may wait that long.
+// CaughtUp waits up to two seconds for this node to reach the leader's applied index, and reports
+// whether it did. It returns false if there is no leader.
 func (c *CatchUp) CaughtUp() bool {
-	// The leader's index may include a few Raft-internal entries, which are never applied to the
-	// state.
+	// Allow a lag of a few entries. The leader's index may include Raft-internal entries, which are
+	// never applied to the state.
 	const slack = 8
 	leader := c.Leader().ID
 	if leader == "" || leader == c.Config.ID {
@@ -167,7 +173,8 @@ func (c *CatchUp) CaughtUp() bool {
 	defer cancel()
 	applied, err := c.FetchApplied(ctx, leader)
 	if err != nil {
-		// count as caught up if the leader does not accept this member's RPCs yet
+		// If the leader does not accept this member's RPCs yet, the lag is unknown. Treat that case
+		// as caught up.
 		return errors.Is(FromStatusError(err), ErrNotAllowed)
 	}
 	return c.Store.WaitApplied(ctx, applied-min(applied, slack)) == nil

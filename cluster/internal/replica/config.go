@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Transport is the part of transport.Mux that a node uses. Raft and Peers accept only members
-// listed in the Directory. Joiners accepts any node that has proven possession of its key.
+// Transport is the part of transport.Mux that a node uses. The listeners returned by Raft and Peers
+// accept only members listed in the Directory. The listener returned by Joiners accepts any node
+// that has proven possession of its key.
 type Transport interface {
 	Raft() raft.StreamLayer
 	Peers() net.Listener
@@ -43,8 +44,8 @@ type Config struct {
 	Transport Transport
 	Gossip    StartGossip // starts gossip; nil disables it
 
-	// Seeds returns peer addresses to try when a member is not at its recorded address. It may be
-	// nil.
+	// Seeds returns peer addresses to try when a member is not at its recorded address. The
+	// function may be nil.
 	Seeds func() []string
 	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this
 	// node leads, it puts them into the certificates of all members.
@@ -63,14 +64,15 @@ type Config struct {
 	// three voters are promoted without waiting.
 	Stabilize time.Duration
 
-	// PreferredLeader makes other leaders transfer leadership to this node.
+	// PreferredLeader marks this node as a preferred leader. When another node leads, it transfers
+	// leadership to this node.
 	PreferredLeader bool
-	// ReturnAfter is how long a preferred leader must be healthy before this node transfers
-	// leadership to it; default 1 minute.
+	// ReturnAfter is how long a node with PreferredLeader set must be healthy before this node
+	// transfers leadership to it; default 1 minute.
 	ReturnAfter time.Duration
 
-	// CheckpointEvery is how often the leader makes a checkpoint while there are new audit records;
-	// default 10 s.
+	// CheckpointEvery is how often the leader creates a signed checkpoint of the audit log while
+	// there are new records; default 10 s.
 	CheckpointEvery time.Duration
 
 	// SnapshotBytes is how much the log may grow before the next snapshot is taken; default 64 MiB.
@@ -128,10 +130,11 @@ func (cfg *Config) SetDefaults() {
 // Halt terminates the process through Exit.
 func (cfg *Config) Halt(err error) { cfg.Exit(1, err) }
 
-// Gossip spreads the members' addresses. An address from gossip is only a hint until the member has
-// authenticated there.
+// Gossip spreads the members' addresses. An address learned through gossip is not trusted until the
+// member has authenticated at that address.
 type Gossip interface {
-	SetKeys(keys [][]byte) error // the first key encrypts, and all keys decrypt
+	// sets the gossip keys; the first key is used to encrypt, and every key is tried to decrypt
+	SetKeys(keys [][]byte) error
 	Join(peerAddrs []string) error
 	PeerAddrs() map[string]string // self-reported addresses of live members, by ID
 	Close() error
@@ -140,12 +143,13 @@ type Gossip interface {
 // GossipConfig configures gossip.
 type GossipConfig struct {
 	ID       string
-	PeerAddr string               // where other nodes reach the peer port
-	Label    string               // label that identifies the cluster
-	Keys     [][]byte             // gossip keys, 32 bytes each; the first key encrypts
-	Admit    func(id string) bool // reports whether id is a member
+	PeerAddr string // where other nodes reach the peer port
+	Label    string // label that identifies the cluster
+	// gossip keys, 32 bytes each; outgoing messages are encrypted with the first key
+	Keys  [][]byte
+	Admit func(id string) bool // reports whether id is a member
 }
 
-// StartGossip starts gossip. The program provides it, because it knows the addresses and networks
-// from its configuration.
+// StartGossip starts gossip. The main program supplies this function, because the gossip addresses
+// and networks are part of its configuration.
 type StartGossip func(GossipConfig) (Gossip, error)

@@ -8,26 +8,28 @@ import (
 )
 
 // Peer is the transport's view of a member. Key is the SHA-256 of its PKIX public key. Only trusted
-// members may open Raft streams, because those let a node depose leaders and write logs. Peer is an
-// alias of an unnamed type, so that packages cluster and transport need not import each other.
+// members may open Raft streams, because a Raft stream lets a node depose the leader and write to
+// the log. Peer is an alias of an unnamed struct type, so that packages cluster and transport need
+// not import each other.
 type Peer = struct {
 	ID, Addr string
 	Key      [32]byte
 	Raft     bool // whether the peer may open Raft streams to this node
-	// Clients allows the peer to proxy client connections to this node and to report their source.
+	// Clients is true if the peer may proxy client connections to this node and report the clients'
+	// addresses.
 	Clients bool
 }
 
 // Directory maps members to their keys and addresses. The transport consults it on every accept and
-// dial. It is created before the node, because the port opens first, and is empty until the node
-// fills it.
+// dial. The transport starts before the node, so a Directory is created empty and the node fills it
+// later.
 type Directory struct {
 	current   atomic.Pointer[directory]
 	overrides sync.Map // member ID to addrOverride
 }
 
-// addrOverride is a member's discovered address. It applies only while the member's address in the
-// state still equals the replaces field.
+// addrOverride holds a newer address at which a member was found (`addr`). It applies only while
+// the replicated state still lists the old address (`replaces`).
 type addrOverride struct{ replaces, addr string }
 
 type directory struct {

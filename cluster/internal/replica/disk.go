@@ -13,12 +13,13 @@ import (
 	"github.com/hizo/hizo/cluster/logstore"
 )
 
-// A node must stop writing before its disk is full. A failed log append ends the leader's term with
-// unknown outcomes. A failed write to the state terminates the process, which cannot restart until
-// an operator has freed space.
+// A node must stop writing before its disk is full. If a log append fails, the leader steps down
+// and its callers do not learn whether their records committed. If a write to the state fails, the
+// process exits, and cannot restart until an operator has freed space.
 //
-// So the node keeps a reserve of disk space. Half of it is a file, the ballast, which keeps other
-// programs from using that space. avail is the free space including the ballast:
+// So the node keeps a reserve of disk space. Half of the reserve is held in a placeholder file, the
+// ballast, so that other programs cannot use that space. In this table, "free" is the free space,
+// and "avail" is the free space plus the ballast:
 //
 //	avail < reserve        Low: a leader transfers leadership to a voter with enough space, or
 //	                       rejects records if there is none. A follower continues.
@@ -28,14 +29,14 @@ import (
 //	                       24 MiB, this limit is up to 2 MiB higher.
 //	avail > reserve * 9/8  The node works normally again, and recreates the ballast.
 //
-// The node measures free space every DiskCheckInterval, and whenever it has appended 1/64 of the
-// reserve to the log. A record is written a few times: to Raft's log, and to the write-ahead log
-// and tables of the state. So the node writes less than an eighth of the reserve between two
-// measurements.
+// The node measures free space every DiskCheckInterval, and each time it has appended 1/64 of the
+// reserve to the log. Each record is written to disk only a few times: to Raft's log, and to the
+// state database's write-ahead log and tables. So less than an eighth of the reserve is used up
+// between two measurements.
 const DiskCheckInterval = 250 * time.Millisecond
 
-// The default of Config.DiskReserve on a server, and the minimum to which the reserve is reduced on
-// a small file system.
+// DefaultReserve is a server's default for Config.DiskReserve. On a small file system the reserve
+// is reduced, but not below minReserve.
 const (
 	DefaultReserve = 256 << 20
 	minReserve     = 16 << 20
@@ -46,10 +47,11 @@ var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other vot
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
-	Free    uint64 // bytes that this process may still write, including its ballast
+	// bytes available to this process, including the space held by its placeholder (ballast) file
+	Free    uint64
 	Total   uint64 // size of the file system in bytes
 	Reserve uint64 // bytes reserved; 0 disables monitoring
-	Low     bool   // free space is below the reserve, so this node avoids leadership
+	Low     bool   // free space is below the reserve, so this node avoids being the leader
 	Full    bool   // almost no space is free, so this node appends no commands to its log
 }
 
@@ -62,7 +64,7 @@ func (d DiskStatus) Describe() string {
 // Disk watches the file system of the data directory.
 type Disk struct {
 	dir     string
-	ballast string // path of the ballast file, which occupies half of the reserve
+	ballast string // path of the ballast, a placeholder file that occupies half of the reserved space
 	reserve uint64
 	log     *slog.Logger
 	statfs  func(dir string) (free, total uint64, err error)
@@ -71,14 +73,15 @@ type Disk struct {
 	ballastSize uint64     // size of the ballast in bytes
 	failed      bool       // whether the last measurement failed
 
-	appended atomic.Int64 // bytes appended since admitAppend last measured
+	appended atomic.Int64 // bytes appended to the log since admitAppend last measured free space
 
 	status          atomic.Pointer[DiskStatus]
-	RejectProposals atomic.Bool // set while disk space is low and no other voter can take over
+	RejectProposals atomic.Bool // set while disk space is low and no other voter can take over leadership
 }
 
-// openDisk takes the first measurement, which may delete the ballast so that the state can be
-// opened. With reserve 0 the disk is never measured.
+// openDisk measures free space for the first time. If space is short, it deletes the placeholder
+// (ballast) file, so that the state database has room to open. If reserve is 0, free space is never
+// measured.
 func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 	d := &Disk{dir: dir, ballast: ballast, reserve: reserve, log: log, statfs: diskSpace}
 	d.status.Store(&DiskStatus{})
@@ -104,7 +107,8 @@ func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 // Status returns the last measurement.
 func (d *Disk) Status() DiskStatus { return *d.status.Load() }
 
-// Measure updates the status, and creates or deletes the ballast as needed.
+// Measure measures free space and updates the status. It creates or deletes the placeholder
+// (ballast) file as needed.
 func (d *Disk) Measure() DiskStatus {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -132,11 +136,12 @@ func (d *Disk) Measure() DiskStatus {
 	now := DiskStatus{Free: free + d.ballastSize, Total: total, Reserve: d.reserve}
 	mark := d.reserve
 	if was.Low {
-		mark += d.reserve / 8 // hysteresis, so that the status does not flap
+		mark += d.reserve / 8 // require extra space to leave the Low status, so that the status does not flap
 	}
 	now.Low = now.Free < mark
-	// The threshold also leaves room to move the journal's entries to the database, for which a
-	// quarter of a small reserve is not enough.
+	// The disk counts as full when less than a quarter of the reserve is free. For a small reserve
+	// the threshold is higher, because the log store needs room to move entries from its journal
+	// file into its database.
 	full := max(d.reserve/4, min(minReserve/4+logstore.JournalBytes, d.reserve*3/8))
 	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
 	switch {
@@ -160,7 +165,8 @@ func (d *Disk) Measure() DiskStatus {
 	return now
 }
 
-// createBallast creates the ballast, if the file system supports preallocation.
+// createBallast creates the placeholder file that holds reserved disk space, if the file system
+// supports preallocation.
 func (d *Disk) createBallast() {
 	f, err := os.OpenFile(d.ballast, os.O_RDWR|os.O_CREATE, 0o600)
 	if err == nil {
@@ -193,7 +199,7 @@ func (d *Disk) checkSpace(size int64) error {
 		return nil
 	}
 	if s := d.Measure(); uint64(max(size, 0)) > s.Free-min(s.Free, d.reserve/2) {
-		return fmt.Errorf("there is no space for %d MiB more: %s", size>>20, s.Describe())
+		return fmt.Errorf("not enough disk space for %d MiB more: %s", size>>20, s.Describe())
 	}
 	return nil
 }

@@ -20,9 +20,10 @@ func diskSpace(dir string) (free, total uint64, err error) {
 }
 
 // allocate reserves disk space for a file without writing to it. It fails if the file system is
-// full or cannot do that.
+// full or does not support preallocation.
 func allocate(f *os.File, size uint64) error {
-	if err := f.Truncate(int64(size)); err != nil { // the file may exist and be larger
+	// shrink the file first, in case it already exists with a larger size
+	if err := f.Truncate(int64(size)); err != nil {
 		return err
 	}
 	return unix.Fallocate(int(f.Fd()), 0, 0, int64(size))

@@ -77,8 +77,8 @@ func TestDiskMarks(t *testing.T) {
 	}
 }
 
-// A node reuses the ballast file of an earlier run, and deletes the file if the disk reserve has
-// been disabled.
+// A node reuses the ballast file (which reserves disk space) from an earlier run. It deletes the
+// file if the disk reserve has been disabled.
 func TestDiskBallastOfAnEarlierRun(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "reserve")

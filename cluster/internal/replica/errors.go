@@ -10,8 +10,8 @@ import (
 )
 
 var (
-	// ErrSealed means that this node has no keys.
-	ErrSealed = errors.New("this node is sealed: enter operators' shares (hizo cluster unseal), or wait until enough other nodes run to unseal it")
+	// ErrSealed means that this node does not have the cluster's encryption keys in memory.
+	ErrSealed = errors.New("this node is sealed: enter key holders' shares (hizo cluster unseal), or wait until enough other nodes run to unseal it")
 	// ErrNotInitialized means that this node belongs to no cluster yet.
 	ErrNotInitialized = errors.New("the cluster is not initialized: run hizo cluster init")
 	// ErrAlreadyInitialized rejects an init, join or restore on a node that belongs to a cluster.
@@ -33,14 +33,15 @@ var (
 	ErrJoinToken = errors.New("the join token does not admit this node: ask for a new one (hizo cluster join-token)")
 	// ErrUnknownMember means that there is no such member.
 	ErrUnknownMember = errors.New("no such member: see hizo cluster members")
-	// ErrNoNodeShares means that nodes cannot unseal each other, because they hold no shares yet.
+	// ErrNoNodeShares means that nodes cannot unseal each other, because they hold no shares of the
+	// root key yet.
 	ErrNoNodeShares = errors.New(
-		"nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
-	// ErrCheckpoint means that this node refuses to sign a checkpoint.
-	ErrCheckpoint = errors.New("checkpoint refused")
+		"nodes cannot unseal each other yet, which takes three voters: key holders have to unseal")
+	// ErrCheckpoint means that this node declined to sign a checkpoint of the audit log.
+	ErrCheckpoint = errors.New("checkpoint rejected")
 )
 
-// LeaderInfo is the id of the leader, and its address for clients.
+// LeaderInfo is the ID of the leader, and its address for clients.
 type LeaderInfo struct{ ID, ClientAddr string }
 
 // NotLeaderError means that nothing was proposed, because this node does not lead. Leader is empty
@@ -64,9 +65,10 @@ func (e *UnknownOutcomeError) Error() string {
 
 func (e *UnknownOutcomeError) Unwrap() error { return e.Err }
 
-// proposalError translates the error of Raft's ApplyLog. Only three errors mean that Raft did not
-// append the entry. With all others the outcome is unknown. That includes ErrAbortedByRestore,
-// which Raft returns before the snapshot exists.
+// proposalError translates the error of Raft's ApplyLog. Only the three errors listed below
+// guarantee that Raft did not append the entry. With any other error, the outcome is unknown. That
+// is true even for raft.ErrAbortedByRestore: the restore that would discard the entry has not been
+// written yet, and may still fail.
 func proposalError(err error, leader func() LeaderInfo) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader),
@@ -77,7 +79,8 @@ func proposalError(err error, leader func() LeaderInfo) error {
 	return &UnknownOutcomeError{Err: err}
 }
 
-// CodeError means that Apply rejected one of this node's own records.
+// CodeError means that the state machine rejected a record that this node proposed on its own
+// behalf.
 type CodeError struct {
 	Code    fsm.Code
 	Changed string
@@ -85,12 +88,12 @@ type CodeError struct {
 
 func (e *CodeError) Error() string {
 	if e.Changed != "" {
-		return fmt.Sprintf("the cluster refused: code %d, %s changed", e.Code, e.Changed)
+		return fmt.Sprintf("the cluster rejected: code %d, %s changed", e.Code, e.Changed)
 	}
-	return fmt.Sprintf("the cluster refused: code %d", e.Code)
+	return fmt.Sprintf("the cluster rejected: code %d", e.Code)
 }
 
-// Is matches ErrNotAllowed and ErrSealed for the corresponding codes.
+// Is makes errors.Is match fsm.CodeDenied with ErrNotAllowed, and fsm.CodeSealed with ErrSealed.
 func (e *CodeError) Is(target error) bool {
 	switch target {
 	case ErrNotAllowed:

@@ -18,7 +18,8 @@ type LeaderWatch struct {
 func (w *LeaderWatch) start(r *raft.Raft, changes prometheus.Counter) {
 	seen := make(chan raft.Observation, 16)
 	w.changed, w.done = make(chan struct{}), make(chan struct{})
-	// Non-blocking: if the channel is full, a signal is already pending.
+	// The observer drops events when the channel is full. That is harmless, because the queued
+	// events already trigger a signal.
 	w.observer = raft.NewObserver(seen, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok

@@ -77,7 +77,7 @@ func (r *Replica) registerGauges(reg prometheus.Registerer) {
 	})
 }
 
-// proposerMetrics are the metrics of group commit.
+// proposerMetrics are the metrics of the Proposer.
 type proposerMetrics struct {
 	committed, rejected, overloaded, unknown prometheus.Counter // record counts by outcome
 

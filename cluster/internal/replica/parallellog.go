@@ -19,8 +19,8 @@ type TwoStepLog interface {
 // ParallelLog lets a leader write an entry to its disk while the followers write it to theirs
 // (Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.1).
 //
-// Raft counts the leader as having an entry as soon as StoreLogs returns. These rules keep Raft
-// from acting on that too early:
+// Raft assumes that an entry is on the leader's disk as soon as StoreLogs returns, but here
+// StoreLogs may return before the write has finished. These rules keep that safe:
 //
 //  1. StoreLogs returns early only for commands, on a leader, with at least two voters. So nothing
 //     commits without a follower's response.
@@ -72,8 +72,8 @@ func (l *ParallelLog) isLeader() bool {
 }
 
 // mayReturnEarly reports whether StoreLogs may return before the entries are on disk (rule 1 of
-// ParallelLog). Raft's configuration cannot change concurrently, because Raft changes it in the
-// goroutine that appends.
+// ParallelLog). The set of voters cannot change during this check, because Raft changes that set on
+// the same goroutine that calls StoreLogs.
 func (l *ParallelLog) mayReturnEarly(entries []*raft.Log) bool {
 	if len(entries) == 0 || !l.isLeader() {
 		return false
@@ -163,8 +163,8 @@ type parallelTransport struct {
 	log *ParallelLog
 }
 
-// AppendEntries waits for the local write, except for rejections and heartbeats, which commit
-// nothing.
+// AppendEntries sends the request, and then waits until its entries are also on the local disk. It
+// does not wait after a rejection or a heartbeat, because those cannot commit anything.
 func (t parallelTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -175,8 +175,8 @@ func (t parallelTransport) AppendEntries(
 }
 
 // parallelSnapshots makes snapshots wait for a pending log write (rule 6 of ParallelLog). A deposed
-// leader may receive a snapshot that invalidates its log, and an entry written after that would
-// wrongly remain in the log (logstore/snapshot.go).
+// leader may receive a snapshot that invalidates its log entries. If the pending write finished
+// after that, its entry would wrongly remain in the log (logstore/snapshot.go).
 type parallelSnapshots struct {
 	raft.SnapshotStore
 	log *ParallelLog

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// PeerClients keeps one gRPC connection to each member that this node has called. A connection is
-// dialed by the id of the member, so that transport can check the member's key.
+// PeerClients keeps one gRPC connection to each member that this node has called. Connections are
+// dialed by member ID rather than by address, so that the transport knows which key to expect.
 type PeerClients struct {
 	transport Transport
 	mu        sync.Mutex
@@ -54,9 +54,9 @@ func (p *PeerClients) conn(id string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// Warm connects to members in advance. Followers rarely call each other, but a new leader has to
-// call all members at once, and would be delayed by handshakes that each need signatures from two
-// HSMs.
+// Warm connects to members in advance. Followers rarely call each other, but one that becomes
+// leader must call all members at once. Without open connections it would wait for TLS handshakes,
+// each of which needs a signature from the HSMs at both ends.
 func (p *PeerClients) Warm(self string, ids []string) {
 	for _, id := range ids {
 		if id == self {

@@ -14,13 +14,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Limits of the queue. When it is full, new records are rejected with ErrOverloaded.
+// Limits of the proposer's queue. When the queue is full, new records are rejected with
+// ErrOverloaded.
 const (
 	maxQueueBytes = 16 << 20
 	maxQueueCount = 16384
-	// maxInflightEntries is how many entries may be in flight in Raft at once. Two give more
-	// throughput on an idle machine, but one is faster on a busy machine, because the batches are
-	// larger (docs/bench.md).
+	// maxInflightEntries is how many log entries Raft may be committing at once. A limit of 2 gives
+	// more throughput on an idle machine. A limit of 1 is faster on a busy machine, because each
+	// entry then batches more records (docs/bench.md).
 	maxInflightEntries = 1
 )
 
@@ -49,7 +50,9 @@ type Proposer struct {
 	raft   applier
 	now    func() int64 // local clock, Unix milliseconds
 	leader func() LeaderInfo
-	leads  func() bool // reports whether Raft is the leader, which changes before the node calls Hold or CloseWith
+	// leads reports whether Raft is in the leader state. It reflects a leadership change before the
+	// proposer is told through Hold or CloseWith.
+	leads func() bool
 
 	wake    chan struct{} // capacity 1; signals that there may be records to propose
 	slots   chan struct{} // semaphore for the entries in flight
@@ -64,14 +67,17 @@ type Proposer struct {
 	queue    []*proposal
 	bytes    int
 	inflight map[*inflightEntry]struct{}
-	last     int64  // cluster time of the newest entry proposed
-	jump     func() // requests a clock check; called at most once per OpenAt
-	stopped  bool   // whether Shutdown was called
+	last     int64 // cluster time of the newest entry proposed
+	// asks the leader to compare its clock with the voters' clocks; called at most once per call of
+	// OpenAt
+	jump    func()
+	stopped bool // whether Shutdown was called
 
-	stepped func(now int64) bool // reports an unconfirmed forward step of the clock; may be nil
+	// reports whether the clock has jumped forward since the voters last confirmed it; may be nil
+	stepped func(now int64) bool
 
 	draining    bool
-	steppedDown bool          // leadership was lost while draining; Resume rejects the queue
+	steppedDown bool          // leadership was lost during a Drain, so Resume must reject the queued records
 	entryDone   chan struct{} // closed when an entry completes; nil unless Drain is waiting
 }
 
@@ -83,12 +89,13 @@ const (
 	proposerOpen
 )
 
-// proposal is a record awaiting its result. The proposer owns it from enqueue until done is
-// signaled, and the caller before and after. A proposal that the caller abandons is not reused.
+// proposal is a record awaiting its result. The proposer owns it from the call of enqueue until the
+// done channel is signaled. At all other times the caller owns it. If the caller stops waiting, the
+// proposal is not returned to the pool.
 type proposal struct {
 	record []byte
 	since  time.Time     // time at which the record was queued
-	done   chan struct{} // buffered channel of capacity 1
+	done   chan struct{} // signaled when result and err are set; capacity 1
 	result fsm.Result
 	err    error
 }
@@ -97,7 +104,8 @@ type proposal struct {
 type inflightEntry struct {
 	metrics *proposerMetrics
 	batch   []*proposal
-	records [][]byte // records copied from batch, because callers reuse the proposals after Shutdown
+	// the batch's records, kept separately because callers may reuse the proposals after Shutdown
+	records [][]byte
 	once    sync.Once
 }
 
@@ -127,16 +135,18 @@ func (p *Proposer) resolveError(why error) error {
 	return why
 }
 
-// Hold starts a term. Records are queued until OpenAt.
+// Hold is called when this node becomes the leader. It makes the proposer queue records until
+// OpenAt is called.
 func (p *Proposer) Hold() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.state, p.steppedDown = proposerHolding, false
 }
 
-// OpenAt starts proposing. The since argument is the state's cluster time, which is the lower bound
-// for the next entry. Whenever the local clock is more than fsm.MaxClockStep ahead of the last
-// entry, the proposer holds records again and calls the jump function once.
+// OpenAt starts proposing. The `since` argument is the current cluster time, and no later entry
+// gets an earlier timestamp. Whenever the local clock is more than fsm.MaxClockStep ahead of the
+// last entry, the proposer goes back to queuing records. It then calls the `jump` function once to
+// request a clock check.
 func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.mu.Lock()
 	p.state, p.last, p.jump, p.steppedDown = proposerOpen, since, jump, false
@@ -144,17 +154,17 @@ func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.signal()
 }
 
-// HoldIf registers a second condition for holding records. Whenever the stepped function returns
-// true for the local time, the proposer holds and calls the jump function that was passed to
-// OpenAt.
+// HoldIf registers a function that detects a forward jump of the local clock. While that function
+// returns true, the proposer queues records instead of proposing them. It also requests a clock
+// check through the function that was passed to OpenAt.
 func (p *Proposer) HoldIf(stepped func(now int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stepped = stepped
 }
 
-// ResetTime lowers the bound for the next entry's cluster time. The caller must have drained the
-// proposer.
+// ResetTime sets the earliest timestamp that the next entry may have, after cluster time was set
+// back. The caller must have called Drain.
 func (p *Proposer) ResetTime(to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,8 +172,8 @@ func (p *Proposer) ResetTime(to int64) {
 }
 
 // CloseWith closes the proposer. Queued and new records fail with the given error, without being
-// proposed. If leadership is lost during a transfer, records instead wait for Resume, when the new
-// leader is known.
+// proposed. The exception is a loss of leadership during a leadership transfer. The records then
+// stay queued until Resume, so that their error can name the new leader.
 func (p *Proposer) CloseWith(why error) {
 	p.mu.Lock()
 	p.state, p.closeErr = proposerClosed, why
@@ -172,10 +182,10 @@ func (p *Proposer) CloseWith(why error) {
 		p.mu.Unlock()
 		return
 	}
-	refused := p.queue
+	rejected := p.queue
 	p.queue, p.bytes = nil, 0
 	p.mu.Unlock()
-	p.reject(refused, why)
+	p.reject(rejected, why)
 }
 
 // Shutdown completes all proposals and stops the proposer. Call it after Raft's Shutdown.
@@ -208,8 +218,8 @@ func (p *Proposer) signal() {
 	}
 }
 
-// Propose commits one encoded record, and returns its result. It calls enqueued, if it is not nil,
-// as soon as the record is in the queue. Records commit in the order of the queue.
+// Propose commits one encoded record, and returns its result. If the `enqueued` callback is not
+// nil, it is called as soon as the record is in the queue. Records commit in queue order.
 func (p *Proposer) Propose(ctx context.Context, record []byte, enqueued func()) (fsm.Result, error) {
 	if len(record) > fsm.MaxRecord {
 		return fsm.Result{}, ErrTooLarge
@@ -275,9 +285,10 @@ func (p *Proposer) enqueue(it *proposal) error {
 	return nil
 }
 
-// queuesWhileClosed reports whether a closed proposer should still queue records: during a
-// leadership transfer, and between winning an election and Hold. The node calls CloseWith at the
-// end of every term, so these records always complete. The caller holds mu.
+// queuesWhileClosed reports whether a closed proposer should queue records instead of rejecting
+// them. It should during a leadership transfer, and between winning an election and the call to
+// Hold. Such records cannot stay queued forever, because the node calls CloseWith at the end of
+// every term. The caller must hold p.mu.
 func (p *Proposer) queuesWhileClosed() bool {
 	return !p.stopped && p.closeErr == ErrNotLeading && (p.steppedDown || p.leads())
 }
@@ -309,25 +320,25 @@ func (p *Proposer) Drain(ctx context.Context) error {
 func (p *Proposer) Resume() {
 	p.mu.Lock()
 	p.draining = false
-	var refused []*proposal
+	var rejected []*proposal
 	if p.steppedDown && !p.leads() {
-		refused = p.queue
+		rejected = p.queue
 		p.queue, p.bytes = nil, 0
 	}
 	why := p.closeErr
 	p.steppedDown = false
 	p.mu.Unlock()
-	p.reject(refused, why)
+	p.reject(rejected, why)
 	p.signal()
 }
 
-func (p *Proposer) reject(refused []*proposal, why error) {
-	if len(refused) == 0 {
+func (p *Proposer) reject(rejected []*proposal, why error) {
+	if len(rejected) == 0 {
 		return
 	}
-	p.metrics.rejected.Add(float64(len(refused)))
+	p.metrics.rejected.Add(float64(len(rejected)))
 	err := p.resolveError(why)
-	for _, it := range refused {
+	for _, it := range rejected {
 		it.err = err
 		it.done <- struct{}{}
 	}
@@ -360,7 +371,7 @@ func (p *Proposer) run() {
 			case <-p.stop:
 				return
 			}
-			runtime.Gosched() // lets runnable callers enqueue their records for this entry
+			runtime.Gosched() // yield, so that other goroutines can add their records to this batch
 			f, at := p.nextBatch()
 			if f == nil {
 				<-p.slots
@@ -382,8 +393,8 @@ func (p *Proposer) nextBatch() (*inflightEntry, int64) {
 	now := p.now()
 	at := max(p.last, now)
 	if p.last != 0 && at-p.last > fsm.MaxClockStep.Milliseconds() || p.stepped != nil && p.stepped(now) {
-		// The process was suspended, or the clock stepped. Hold until a majority confirms the
-		// clock.
+		// The process was suspended, or the clock jumped forward. Queue records until a majority of
+		// the voters confirms the clock.
 		p.state = proposerHolding
 		jump := p.jump
 		p.mu.Unlock()
@@ -425,15 +436,15 @@ func (p *Proposer) send(f *inflightEntry, at int64) {
 	}
 	p.metrics.entryRecords.Observe(float64(len(f.records)))
 	p.metrics.entryBytes.Observe(float64(len(data)))
-	// ApplyLog needs no timeout: Raft takes the entry, or returns ErrRaftShutdown. It is called
-	// here and not in the goroutine, because entries must reach Raft in order.
+	// ApplyLog needs no timeout: Raft either accepts the entry or returns ErrRaftShutdown. Call it
+	// before starting the goroutine, because entries must reach Raft in order.
 	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)
 	go p.await(f, future)
 }
 
-// await waits for an entry and completes its proposals. If Raft shuts down between the commit and
-// Apply, the future never resolves. Shutdown then completes the proposals, and this goroutine
-// leaks.
+// await waits until an entry is applied, and completes its proposals. If Raft shuts down after
+// committing the entry but before applying it, the future never resolves. Shutdown then completes
+// the proposals, and this goroutine leaks.
 func (p *Proposer) await(f *inflightEntry, future raft.ApplyFuture) {
 	err := future.Error()
 	p.releaseSlot(f)
@@ -444,7 +455,7 @@ func (p *Proposer) await(f *inflightEntry, future raft.ApplyFuture) {
 	f.finish(future.Response())
 }
 
-// releaseSlot frees the slot of an entry.
+// releaseSlot marks an entry as no longer in flight, so that the next entry can be sent.
 func (p *Proposer) releaseSlot(f *inflightEntry) {
 	p.mu.Lock()
 	delete(p.inflight, f)
@@ -470,7 +481,7 @@ func (f *inflightEntry) fail(err error) {
 	})
 }
 
-// finish gives each record its result from Apply.
+// finish passes the state machine's result for each record to the waiting proposal.
 func (f *inflightEntry) finish(response any) {
 	results, ok := response.([]fsm.Result)
 	if !ok || len(results) != len(f.batch) {
@@ -483,7 +494,7 @@ func (f *inflightEntry) finish(response any) {
 	}
 	f.once.Do(func() {
 		f.metrics.committed.Add(float64(len(f.batch)))
-		now := time.Now() // read the clock once per entry: it costs as much as a histogram observation
+		now := time.Now() // read the clock once per entry, not per record, to save CPU
 		for i, it := range f.batch {
 			f.metrics.commitDuration.Observe(now.Sub(it.since).Seconds())
 			it.result = results[i]
@@ -492,8 +503,8 @@ func (f *inflightEntry) finish(response any) {
 	})
 }
 
-// ProposeDirect commits one record in its own entry with the given cluster time, bypassing the
-// queue. The proposer must be holding or drained.
+// ProposeDirect commits one record in its own log entry with the given cluster time, bypassing the
+// queue. Normal proposing must be paused, either in the holding state (see Hold) or by Drain.
 func (p *Proposer) ProposeDirect(ctx context.Context, record []byte, at int64) (fsm.Result, error) {
 	data, err := encodeEntry(fsm.Entry{Time: at, Records: [][]byte{record}})
 	if err != nil {
@@ -519,8 +530,8 @@ func (p *Proposer) ProposeDirect(ctx context.Context, record []byte, at int64) (
 	}
 }
 
-// EncodeRecord encodes a command. It also decodes the result, so that no record gets into the log
-// that nodes cannot decode.
+// EncodeRecord encodes a command. It checks that the result can be decoded, so that an undecodable
+// record never gets into the log.
 func EncodeRecord(cmd fsm.Command) ([]byte, error) {
 	record := fsm.EncodeCommand(cmd)
 	if len(record) > fsm.MaxRecord {

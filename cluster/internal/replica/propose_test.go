@@ -24,10 +24,10 @@ type fakeRaft struct {
 }
 
 type fakeFuture struct {
-	entry  fsm.Entry
-	answer chan error
-	once   sync.Once
-	err    error
+	entry    fsm.Entry
+	response chan error
+	once     sync.Once
+	err      error
 }
 
 func newFakeRaft() *fakeRaft { return &fakeRaft{took: make(chan *fakeFuture, 1024)} }
@@ -40,13 +40,13 @@ func (r *fakeRaft) ApplyLog(l raft.Log, _ time.Duration) raft.ApplyFuture {
 	r.mu.Lock()
 	r.entries = append(r.entries, entry)
 	r.mu.Unlock()
-	f := &fakeFuture{entry: entry, answer: make(chan error, 1)}
+	f := &fakeFuture{entry: entry, response: make(chan error, 1)}
 	r.took <- f
 	return f
 }
 
 func (f *fakeFuture) Error() error {
-	f.once.Do(func() { f.err = <-f.answer })
+	f.once.Do(func() { f.err = <-f.response })
 	return f.err
 }
 
@@ -64,13 +64,13 @@ func (f *fakeFuture) Response() any {
 
 func (f *fakeFuture) Index() uint64 { return 1 }
 
-func nobodyLeads() bool { return false }
+func noLeader() bool { return false }
 
 func testProposer(t *testing.T) (*Proposer, *fakeRaft) {
 	r := newFakeRaft()
 	p := NewProposer(r, func() int64 {
 		return 1000
-	}, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, nobodyLeads, nil)
+	}, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, noLeader, nil)
 	t.Cleanup(p.Shutdown)
 	return p, r
 }
@@ -88,19 +88,19 @@ func mustEncode(t *testing.T, cmd fsm.Command) []byte {
 	return b
 }
 
-type answer struct {
+type response struct {
 	result fsm.Result
 	err    error
 }
 
-func (p *Proposer) proposeAsync(t *testing.T, ctx context.Context, action string) <-chan answer {
+func (p *Proposer) proposeAsync(t *testing.T, ctx context.Context, action string) <-chan response {
 	t.Helper()
 	record := mustEncode(t, auditOf(action))
-	out := make(chan answer, 1)
+	out := make(chan response, 1)
 	placed := make(chan struct{})
 	go func() {
 		result, err := p.Propose(ctx, record, func() { close(placed) })
-		out <- answer{result, err}
+		out <- response{result, err}
 	}()
 	<-placed
 	return out
@@ -132,9 +132,9 @@ func TestProposalOutcomes(t *testing.T) {
 			for served := 0; served < 2; {
 				f := <-r.took
 				served += len(f.entry.Records)
-				f.answer <- c.err
+				f.response <- c.err
 			}
-			for want, got := range map[string]answer{"a": <-first, "b": <-second} {
+			for want, got := range map[string]response{"a": <-first, "b": <-second} {
 				var unknown *UnknownOutcomeError
 				var not *NotLeaderError
 				if errors.As(got.err, &unknown) != c.unknown || errors.As(got.err, &not) != c.definit ||
@@ -153,7 +153,7 @@ func TestProposalOutcomes(t *testing.T) {
 func TestGroupCommit(t *testing.T) {
 	p, r := testProposer(t)
 	p.OpenAt(1, nil)
-	var waiting []<-chan answer
+	var waiting []<-chan response
 	var flights []*fakeFuture
 	for i := range maxInflightEntries {
 		waiting = append(waiting, p.proposeAsync(t, t.Context(), fmt.Sprint(i)))
@@ -167,13 +167,13 @@ func TestGroupCommit(t *testing.T) {
 		t.Fatal("one entry more than may be in flight")
 	default:
 	}
-	flights[0].answer <- nil
+	flights[0].response <- nil
 	group := <-r.took
 	if got := len(group.entry.Records); got != 100 {
 		t.Fatalf("the next entry holds %d records, want all 100", got)
 	}
 	for _, f := range append(flights[1:], group) {
-		f.answer <- nil
+		f.response <- nil
 	}
 	for i, w := range waiting {
 		if a := <-w; a.err != nil || a.result.Changed != fmt.Sprint(i) {
@@ -199,7 +199,7 @@ func TestHolding(t *testing.T) {
 	p.Hold()
 	w = p.proposeAsync(t, t.Context(), "c")
 	p.OpenAt(1, nil)
-	(<-r.took).answer <- nil
+	(<-r.took).response <- nil
 	if a := <-w; a.err != nil {
 		t.Fatal(a.err)
 	}
@@ -225,7 +225,7 @@ func TestGiveUp(t *testing.T) {
 	if a := <-w; !errors.As(a.err, &unknown) {
 		t.Fatalf("in flight: %v", a.err)
 	}
-	f.answer <- nil
+	f.response <- nil
 	if len(r.entries) != 1 || len(r.entries[0].Records) != 1 {
 		t.Fatalf("entries %+v: the withdrawn record was proposed", r.entries)
 	}
@@ -235,7 +235,7 @@ func TestGiveUp(t *testing.T) {
 func TestShutdownCompletesProposals(t *testing.T) {
 	p, r := testProposer(t)
 	p.OpenAt(1, nil)
-	var flying, waiting []<-chan answer
+	var flying, waiting []<-chan response
 	for range maxInflightEntries {
 		flying = append(flying, p.proposeAsync(t, t.Context(), "flying"))
 		<-r.took
@@ -300,16 +300,16 @@ func TestProposerLimits(t *testing.T) {
 	wg.Wait()
 }
 
-// The time that a leader with a wrong clock proposed in an earlier term does not affect its next
-// term.
+// A leader had a wrong clock in an earlier term. The timestamps that it proposed then do not affect
+// the entries of its next term.
 func TestEntryTimeOfAnEarlierTerm(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1_000_000)
-	p := NewProposer(r, func() int64 { return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
+	p := NewProposer(r, func() int64 { return now }, func() LeaderInfo { return LeaderInfo{} }, noLeader, nil)
 	defer p.Shutdown()
 	p.OpenAt(900_000, nil)
 	w := p.proposeAsync(t, t.Context(), "ahead")
-	(<-r.took).answer <- raft.ErrLeadershipLost
+	(<-r.took).response <- raft.ErrLeadershipLost
 	<-w
 	p.CloseWith(ErrNotLeading)
 	now = 901_000
@@ -317,7 +317,7 @@ func TestEntryTimeOfAnEarlierTerm(t *testing.T) {
 	p.OpenAt(900_000, nil)
 	w = p.proposeAsync(t, t.Context(), "right")
 	f := <-r.took
-	f.answer <- nil
+	f.response <- nil
 	<-w
 	if f.entry.Time != now {
 		t.Errorf("entry time %d, want %d", f.entry.Time, now)
@@ -334,7 +334,7 @@ func TestEntryTime(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		return now
-	}, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
+	}, func() LeaderInfo { return LeaderInfo{} }, noLeader, nil)
 	defer p.Shutdown()
 	jumped := make(chan struct{}, 1)
 	p.OpenAt(900, func() { jumped <- struct{}{} })
@@ -346,7 +346,7 @@ func TestEntryTime(t *testing.T) {
 		w := p.proposeAsync(t, t.Context(), "x")
 		f := <-r.took
 		times = append(times, f.entry.Time)
-		f.answer <- nil
+		f.response <- nil
 		<-w
 	}
 	if want := []int64{1000, 1000, 1500, 1500}; !slices.Equal(times, want) {
@@ -364,7 +364,7 @@ func TestEntryTime(t *testing.T) {
 	}
 	p.OpenAt(now, nil)
 	f := <-r.took
-	f.answer <- nil
+	f.response <- nil
 	if a := <-w; a.err != nil || a.result.Time != now {
 		t.Fatalf("after the jump: %+v", a)
 	}
@@ -384,7 +384,7 @@ func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	p.Hold()
 	p.OpenAt(0, nil)
 	f := <-r.took
-	f.answer <- nil
+	f.response <- nil
 	if got := <-waits; got.err != nil {
 		t.Errorf("a term that began: %v", got.err)
 	}

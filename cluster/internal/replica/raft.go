@@ -15,15 +15,16 @@ import (
 // Profile selects Raft's timeouts.
 type Profile string
 
-// With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile
-// 0.80 s). WAN uses Raft's default timeouts, for links with a latency of about 100 ms.
+// With the LAN profile, a new leader is elected within a second (in simulations: median 0.59 s,
+// 95th percentile 0.80 s). The WAN profile uses Raft's default timeouts, and is meant for links
+// with a latency of about 100 ms.
 const (
 	LAN Profile = "lan"
 	WAN Profile = "wan"
 )
 
-// Limits of the log, in bytes. A limit on the number of entries is not enough: an entry may have
-// 256 KiB, so 10,000 entries could be gigabytes.
+// Size limits of the Raft log. All but maxTrailing are in bytes. Limiting only the number of
+// entries is not enough: an entry can be 256 KiB, so 10,000 entries could take gigabytes.
 const (
 	snapshotBytes = 64 << 20
 	trailingBytes = 32 << 20
@@ -40,9 +41,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	rc.LocalID = raft.ServerID(cfg.ID)
 	switch cfg.Profile {
 	case LAN, "":
-		// A follower's election timer lasts between one and two heartbeat timeouts. An election
-		// also has to wait for the timer of another follower. With three nodes, 95% of elections
-		// finish within 2.7 heartbeat timeouts.
+		// A follower starts an election after one to two heartbeat timeouts without a leader. It
+		// also needs the vote of another follower, which is granted only once that follower has
+		// timed out too. With three nodes, 95% of elections finish within 2.7 heartbeat timeouts.
 		rc.HeartbeatTimeout = 300 * time.Millisecond
 		rc.ElectionTimeout = 300 * time.Millisecond
 		rc.LeaderLeaseTimeout = 300 * time.Millisecond
@@ -60,9 +61,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	return rc, nil
 }
 
-// NewRaftTransport sends Raft's RPCs over the streams of package transport. MaxRPCsInFlight 1 turns
-// pipelining off. With pipelining, replication can stall after a follower has refused an append
-// (hashicorp/raft#612).
+// NewRaftTransport returns a transport that sends Raft's RPCs over the given stream layer.
+// Pipelining is turned off (MaxRPCsInFlight is 1), because with pipelining, replication can stall
+// after a follower has rejected an append (hashicorp/raft#612).
 func NewRaftTransport(stream raft.StreamLayer, snapshot func() (index, term uint64), log *slog.Logger) *AppendGuard {
 	return NewAppendGuard(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 2 * time.Second,
@@ -70,8 +71,8 @@ func NewRaftTransport(stream raft.StreamLayer, snapshot func() (index, term uint
 	}), snapshot)
 }
 
-// raftLogger writes Raft's log lines to slog. Raft may print entries, but these contain only
-// ciphertext.
+// raftLogger returns a logger that writes Raft's messages to slog. The messages may include log
+// entries. That is safe, because secrets in log entries are encrypted.
 func raftLogger(log *slog.Logger, name string) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{
 		Name: name, Level: hclog.Info, DisableTime: true, Output: &lineLogger{log: log.With("component", name)},
@@ -81,9 +82,11 @@ func raftLogger(log *slog.Logger, name string) hclog.Logger {
 // lineLogger writes each distinct message at most maxRepeats times a minute. While a member is
 // down, Raft repeats its messages several times a second.
 type lineLogger struct {
-	log    *slog.Logger
-	began  time.Time
-	counts map[string]int // occurrences of each message in the current minute; keys omit the error, whose port may vary
+	log   *slog.Logger
+	began time.Time
+	// counts holds how often each message was logged this minute. The key omits the message's error
+	// text, which contains varying port numbers.
+	counts map[string]int
 }
 
 const maxRepeats = 3

@@ -69,8 +69,8 @@ func Open(cfg Config) (*Replica, error) {
 	return r.openStorage()
 }
 
-// OpenOffline opens the storage of a stopped node for an offline tool. The replica cannot be
-// started, and it leaves the disk reserve alone.
+// OpenOffline opens the storage of a stopped node for an offline tool. The returned replica cannot
+// be started, and does not monitor or reserve disk space.
 func OpenOffline(cfg Config) (*Replica, error) {
 	r := &Replica{Config: cfg, Log: cfg.Logger, Disk: &Disk{}, raftConfig: &raft.Config{}}
 	r.Disk.status.Store(&DiskStatus{})
@@ -97,8 +97,8 @@ func (r *Replica) Start() (err error) {
 	return nil
 }
 
-// Stop stops a started replica. It cancels Ctx, calls stopServers, shuts Raft down, and waits for
-// Background. Call Close afterwards.
+// Stop stops a started replica. It cancels r.Ctx, calls stopServers, shuts Raft down, and waits for
+// the goroutines in r.Background. Call Close afterwards.
 func (r *Replica) Stop(stopServers func()) error {
 	r.cancel(ErrShutdown)
 	stopServers()
@@ -123,7 +123,8 @@ func (r *Replica) Initialized() bool {
 	return ok
 }
 
-// IsLeader reports whether this node believes that it leads. Only a committed record proves it.
+// IsLeader reports whether this node believes that it is the leader. The belief may be stale: only
+// committing a record proves leadership.
 func (r *Replica) IsLeader() bool { return r.Raft.State() == raft.Leader }
 
 // Path returns the path of a file in the data directory.
@@ -156,15 +157,17 @@ func (r *Replica) Voters() []string {
 	return ids
 }
 
-// Reconcile calls step until ctx is done: after each notable state change, at most every 50 ms and
-// at least every 300 ms. It logs errors other than ErrSealed.
+// Reconcile calls the step function repeatedly until ctx is done. It calls the function after each
+// state change that fsm.Store.Notable reports, but at most every 50 ms and at least every 300 ms.
+// It logs errors other than ErrSealed.
 func (r *Replica) Reconcile(ctx context.Context, step func() error) {
 	const minPause, maxPause = 50 * time.Millisecond, 300 * time.Millisecond
 	lastLogged, failed := "", time.Time{}
 	for {
 		changed := r.Store.Notable()
 		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
-			// Log a recurring error once, until it has not occurred for a minute.
+			// Log an error only if it differs from the last logged error, or if nothing has failed
+			// for a minute.
 			if text := err.Error(); text != lastLogged || time.Since(failed) > time.Minute {
 				lastLogged = text
 				r.Log.Info("background task failed; retrying", "error", err)

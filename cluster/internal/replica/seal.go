@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Files in the data directory that are encrypted by the seal. Each file's content is bound to its
-// name as a label, except that HeadFile is bound to HeadLabel.
+// Files in the data directory that the node's seal device encrypts. The encryption binds each file
+// to a label, so that one file cannot be substituted for another. The label is the file's name,
+// except that HeadFile uses HeadLabel.
 const (
 	MembersFile  = "members"
 	HeadFile     = "head"
@@ -26,14 +27,14 @@ const (
 	RecoveryFile = "recovery"
 )
 
-// memberFiles are the sealed files that only members have, with the labels that their contents are
-// bound to.
+// memberFiles are the encrypted files that only cluster members have, each with its encryption
+// label.
 var memberFiles = []struct{ file, name string }{
 	{MembersFile, MembersFile}, {HeadFile, HeadLabel}, {GossipFile, GossipFile}, {SeedsFile, SeedsFile},
 }
 
-// BoundToSeal reports whether a data directory belongs to a member of a cluster, and so to that
-// member's seal. It opens nothing.
+// BoundToSeal reports whether a data directory belongs to a cluster member, and therefore works
+// only with that member's seal device. It only checks which files exist.
 func BoundToSeal(dataDir string) bool {
 	exists := func(name string) bool {
 		_, err := os.Lstat(filepath.Join(dataDir, name))
@@ -44,14 +45,16 @@ func BoundToSeal(dataDir string) bool {
 			return true
 		}
 	}
-	// a restored node has only a snapshot until its first start
+	// A node that was restored from a backup has none of those files until its first start, but it
+	// has a snapshot.
 	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots"))
 	return len(snapshots) > 0 && exists("raft.db")
 }
 
-// CheckSeal verifies that the configured seal belongs to this node, before any key is created in
-// it, and then probes it. With another node's seal, this node would overwrite its own files and
-// destroy the HSM keys of the other node's shares.
+// CheckSeal verifies that the configured seal device belongs to this node, and then tests it with
+// ProbeSeal. It must run before any key is created in the device. With another node's device, this
+// node would overwrite its own files, and destroy the HSM keys that protect the other node's
+// shares.
 func (r *Replica) CheckSeal(ctx context.Context) error {
 	s := r.Config.Seal
 	public, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
@@ -61,8 +64,9 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	if m, ok := r.Store.Member(r.Config.ID); ok && bytes.Equal(m.Key, public) {
 		return ProbeSeal(ctx, s)
 	}
-	// The state may be missing, or so stale that it shows an earlier member with this ID. So check
-	// whether the seal decrypts this node's files.
+	// The replicated state did not confirm the key. But the state may be missing, or so old that it
+	// shows an earlier member with this ID. So check instead whether the seal device can decrypt
+	// this node's files.
 	var foreign []string
 	for _, f := range memberFiles {
 		content, err := seal.ReadFile(ctx, s, r.Path(f.file), f.name)
@@ -83,9 +87,9 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	return ProbeSeal(ctx, s)
 }
 
-// ProbeSeal checks that the seal can wrap and unwrap under the node's own key, which it creates if
-// necessary. A seal that can only sign would otherwise pass an init or a join, and then fail to
-// store a share.
+// ProbeSeal checks that the seal device can encrypt and decrypt with the node's local key, which it
+// creates if necessary. Without this check, a device that can only sign would get through an init
+// or a join, and fail later when the node stores its Shamir share.
 func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
 	defer func() {
 		if err != nil {

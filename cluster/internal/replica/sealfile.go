@@ -16,7 +16,8 @@ import (
 type SealedFile[T any] struct {
 	seal seal.Seal
 	Path string
-	name string // label bound to the contents, so that files cannot be swapped
+	// label that the encryption authenticates, so that another encrypted file cannot be substituted
+	name string
 
 	loaded bool // whether the fields cached and exists are valid
 	exists bool

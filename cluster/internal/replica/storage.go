@@ -13,13 +13,13 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// ErrOldFormat means that a build from before the first release wrote a data directory.
+// ErrOldFormat means that a data directory was written by a pre-release build.
 var ErrOldFormat = errors.New("an older build wrote this data directory, and this build cannot read it. " +
 	"Nothing was changed. Start the older build and run `hizo secret export`, " +
 	"then create a new cluster and run `hizo secret import`")
 
-// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes
-// nothing. Call it before anything else opens files in dataDir.
+// CheckFormat returns ErrOldFormat if dataDir was written in an unsupported pre-release format. It
+// writes nothing. Call it before anything else opens files in dataDir.
 func CheckFormat(dataDir string) error {
 	if logstore.HasOldFormat(filepath.Join(dataDir, "raft.db")) {
 		return fmt.Errorf("%s: %w", dataDir, ErrOldFormat)
@@ -28,8 +28,9 @@ func CheckFormat(dataDir string) error {
 }
 
 // openStorage opens the state, the snapshots and the log, and reconciles them before Raft starts.
-// Raft skips restoring the latest snapshot if the state already includes it. It may not, after a
-// crash between receiving a snapshot and restoring it.
+// If the state already includes the latest snapshot, Raft is told to skip restoring it. The state
+// can be older than the snapshot if the node crashed between receiving the snapshot and restoring
+// it.
 func (r *Replica) openStorage() (_ *Replica, err error) {
 	store, err := fsm.Open(fsm.Options{
 		Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level,
@@ -72,9 +73,10 @@ func closeOnError(c io.Closer, err *error) {
 	}
 }
 
-// snapshotLoop takes a snapshot when the log has grown by Config.SnapshotBytes, because Raft itself
-// counts only entries. It also sets the number of trailing entries that Raft keeps for members that
-// were briefly unavailable. CatchUp retains more if needed.
+// snapshotLoop takes a snapshot whenever the log has grown by Config.SnapshotBytes. Raft's own
+// snapshot trigger counts only entries, not bytes. The loop also adjusts how many entries Raft
+// keeps after a snapshot, for members that were briefly unavailable. CatchUp retains more if
+// needed.
 func (r *Replica) snapshotLoop() {
 	for range Every(r.Ctx, time.Second) {
 		trailing := min(r.Logs.EntriesWithin(trailingBytes), maxTrailing)

@@ -19,11 +19,12 @@ type Leader interface {
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 }
 
-// Term lets a leader task commit records and read secrets. Its records carry the node's ID and the
-// Raft term as a fencing token: Apply rejects them in any other term. Canceling a context alone
-// would not stop a leader whose process was suspended.
+// Term lets a background task on the leader commit records and read secrets. Its records carry the
+// node's ID and the Raft term as a fencing token, and the state machine rejects them in any other
+// term. Canceling the task's context is not enough, because a process that resumes after a
+// suspension may propose before it learns that its term is over.
 //
-// Secret values leave the cluster only through Release and through package api/gate.
+// Term.Release and package api/gate are the only ways to read secret values out of the cluster.
 type Term struct {
 	leader Leader
 	number uint64
@@ -56,13 +57,13 @@ func nextTime(store *fsm.Store, clock func() time.Time) time.Time {
 }
 
 // Propose commits a record together with the given audit records. It returns the errors of
-// Node.Propose, or *CodeError if Apply rejected the record.
+// Node.Propose, or *CodeError if the state machine rejected the record.
 func (t *Term) Propose(ctx context.Context, body fsm.Body, audits ...fsm.Audit) (fsm.Result, error) {
 	return t.ProposeOn(ctx, nil, body, audits...)
 }
 
-// ProposeOn is like Propose, with a read set. If an object in reads has changed, Apply rejects the
-// record with fsm.CodeSuperseded.
+// ProposeOn is like Propose, but conditional on the object versions in the reads argument. If one
+// of those objects has changed, the state machine rejects the record with fsm.CodeSuperseded.
 func (t *Term) ProposeOn(
 	ctx context.Context, reads []fsm.Read, body fsm.Body, audits ...fsm.Audit,
 ) (fsm.Result, error) {
@@ -81,9 +82,9 @@ type Released struct {
 	Value map[string]secret.Bytes
 }
 
-// Release reads secret values for a leader task, such as a database credential. The body names the
-// values, and each value needs one audit record. The values are decrypted only after the record has
-// committed. The caller must wipe them.
+// Release reads secret values, such as a database credential, for a background task on the leader.
+// The body argument names the values, and audits must have one record per value. The values are
+// decrypted only after the audit records have committed. The caller must wipe the values.
 func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) ([]Released, error) {
 	result, err := t.Propose(ctx, body, audits...)
 	if err != nil {
@@ -112,15 +113,16 @@ func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) 
 	return out, nil
 }
 
-// WipeReleased zeroes the values in list.
+// WipeReleased overwrites the decrypted secret values in list with zeros.
 func WipeReleased(list []Released) {
 	for _, r := range list {
 		envelope.WipeValue(r.Value)
 	}
 }
 
-// VerifyMAC verifies the MAC of a stored record. keyring.ErrMAC means that the record was tampered
-// with on disk. Such a record must not decide where values are sent or whose access is revoked.
+// VerifyMAC verifies the MAC of a stored record. It returns keyring.ErrMAC if the record was
+// tampered with on disk. The caller must not act on such a record, for example by sending secrets
+// to an address in it or by revoking the access that it names.
 func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	keys, err := t.Keyring()
 	if err != nil {

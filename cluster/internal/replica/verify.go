@@ -24,6 +24,6 @@ func VerifyMAC(ring *keyring.Keyring, cl fsm.Cluster, record fsm.MACed, mac []by
 	return ring.VerifyMAC(cl.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 }
 
-// IsTrusted reports whether a member is approved and not quarantined. Other members only replicate
-// the log.
+// IsTrusted reports whether a member is approved and not quarantined. An untrusted member only
+// replicates the log.
 func IsTrusted(m fsm.Member) bool { return m.Approved && !m.Quarantined }

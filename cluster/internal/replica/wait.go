@@ -50,8 +50,8 @@ func Pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// AwaitFuture waits for a Raft future, or until ctx is done. Raft does not resolve futures after a
-// shutdown.
+// AwaitFuture waits for a Raft future, or until ctx is done. The context is needed because a future
+// may never resolve once Raft has shut down.
 func AwaitFuture(ctx context.Context, future raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- future.Error() }()

@@ -1,9 +1,10 @@
-// Package command rotates a value by running a program once per step. The new value is generated as
-// for the target "generated".
+// Package command rotates a secret by running an external program for each rotation step. The new
+// value comes from package generated.
 //
-// The program reads one JSON object (input) from standard input. Its arguments and its environment
-// contain no secrets. Its exit code is the result: 0 for success, 65 (EX_DATAERR) for a permanent
-// failure, any other for a transient one. Its output is discarded, because it may contain a secret.
+// The program reads one JSON object from standard input (see the input type). Its arguments and its
+// environment contain no secrets. Its exit code is the result: 0 for success, 65 (EX_DATAERR) for a
+// permanent failure, any other for a transient one. Its output is discarded, because it may contain
+// a secret.
 //
 // The program runs in its own process group, with a minimal environment, only the three standard
 // descriptors, and no supplementary groups. On timeout, the whole process group is killed.
@@ -41,7 +42,7 @@ type Program struct {
 	User    string        // the user to run as; required if hizod runs as root
 	Timeout time.Duration // time limit for one run; default 20 s
 	// SameUser lets the program run as hizod's own user if hizod is not root. The program can then
-	// read everything that hizod can, including the PIN file.
+	// read everything that hizod can, including the file with the HSM's PIN.
 	SameUser bool
 }
 
@@ -186,8 +187,8 @@ type input struct {
 	New     map[string][]byte `json:"new"`
 }
 
-// exitRefused is the exit code for a permanent failure (EX_DATAERR).
-const exitRefused = 65
+// exitRejected is the exit code for a permanent failure (EX_DATAERR).
+const exitRejected = 65
 
 func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error {
 	s := target.Step{Kind: "command", Name: name}
@@ -227,8 +228,8 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 		return nil
 	case ctx.Err() != nil:
 		return s.Transient(ctx.Err(), "the command timed out after %v and was killed", timeout)
-	case exited && exit.ExitCode() == exitRefused:
-		return s.Permanent("the command exited with code %d: refused", exitRefused)
+	case exited && exit.ExitCode() == exitRejected:
+		return s.Permanent("the command exited with code %d: rejected", exitRejected)
 	case exited && exit.ExitCode() >= 0:
 		return s.Transient(nil, "the command exited with code %d", exit.ExitCode())
 	case exited:
@@ -252,6 +253,7 @@ func (c *Program) prepare(ctx context.Context, stdin []byte) (*exec.Cmd, error) 
 		cmd.SysProcAttr.Credential = credential
 	}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // do not hang if a child left the process group and keeps stdin open
+	// do not hang if a child of the program survives the kill and keeps stdin open
+	cmd.WaitDelay = time.Second
 	return cmd, closeOnExec()
 }

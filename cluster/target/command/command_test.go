@@ -146,7 +146,7 @@ func TestCommandExitCodes(t *testing.T) {
 		permanent bool
 	}{
 		{"exit 0", "", false},
-		{"exit 65", "refused", true},
+		{"exit 65", "rejected", true},
 		{"echo canary-new >&2; exit 3", "exited with code 3", false},
 		{"kill -SEGV $$", "signal", false},
 		{"exec 0<&-; exit 0", "", false}, // a program does not have to read stdin
@@ -208,7 +208,7 @@ func TestCommandStages(t *testing.T) {
 	}
 }
 
-func TestCommandRefuses(t *testing.T) {
+func TestCommandRejects(t *testing.T) {
 	p := newProgram(t, "", nil)
 	for _, config := range []map[string]string{
 		{"field": "key"}, {"command": "other"}, {"command": "mint", "region": "eu"}, {"command": "mint", "length": "1"},

@@ -1,10 +1,10 @@
-// Package generated rotates values that no server has to be told about: for example an API key that
-// a service compares with the secret, or a signing key whose public key is read from the secret.
-// Only Stage has an effect.
+// Package generated rotates secrets without contacting any server. This suits values that all
+// parties read from Hizo, such as an API key shared by a service and its clients, or a signing key
+// pair. Stage generates the value, and the other steps change nothing.
 //
-// The value is stored in the field named by the option field. It is random text (options length and
-// alphabet) or a private key (option key). The public key is stored under the same name with the
-// suffix "_public". The secret's other fields are unchanged.
+// The "field" option names the field of the secret that stores the value. The value is random text
+// (options "length" and "alphabet") or a private key (option "key"). The public key is stored in a
+// field of the same name with the suffix "_public". The secret's other fields are unchanged.
 package generated
 
 import (
@@ -114,7 +114,7 @@ type Spec struct {
 	alphabet string
 }
 
-// ReadSpec reads the options field, key, length and alphabet.
+// ReadSpec reads the options "field", "key", "length" and "alphabet".
 func ReadSpec(o *target.Options) Spec {
 	const leastBits, longest = 64, 4096
 	g := Spec{Field: o.Text("field", "value"), key: o.Text("key", "")}

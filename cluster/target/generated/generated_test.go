@@ -148,7 +148,7 @@ func pemPair(private, public []byte) error {
 	return nil
 }
 
-func TestGeneratedRefuses(t *testing.T) {
+func TestGeneratedRejects(t *testing.T) {
 	for _, config := range []map[string]string{
 		{"field": ""}, {"field": "a b"}, {"length": "x"}, {"length": "10"}, {"length": "-5"}, {"length": "4097"},
 		{"length": "19", "alphabet": "digits"}, {"alphabet": "klingon"}, {"key": "dsa"}, {"key": "age", "length": "64"},

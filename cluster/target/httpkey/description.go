@@ -15,40 +15,48 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// Stored rotations refer to these files by name, so changes must be backward compatible.
+// shippedDescriptions holds the built-in descriptions. Stored rotations refer to these files by
+// name, so changes must be backward compatible.
 //
 //go:embed descriptions/*.yaml
 var shippedDescriptions embed.FS
 
-// description lists the HTTP requests that rotate a key at a service. docs/api-keys.md describes
-// the format.
+// description defines how to rotate an API key at one service, as a set of HTTP request templates.
+// docs/api-keys.md describes the format.
 type description struct {
-	URL      string            // default value of the "url" option
-	Accounts []string          // default value of the "accounts" option
-	Admin    map[string]string // headers sent with every request except Login and Proof
+	URL      string   // default value of the "url" option
+	Accounts []string // default value of the "accounts" option
+	// the administrator's HTTP headers, sent with all requests below except Login and Proof
+	Admin map[string]string
 
 	Login *keyRequest // optional request that gets a short-lived token for the Admin headers
-	Check *keyRequest // optional request that succeeds if {account.username} can be rotated
-	Make  *keyRequest // request that sets {new.password}, or whose response contains it
-	Proof *keyRequest // a read-only request that authenticates with {key.password}
-	End   *keyRequest // request that revokes the old key, {old.…}
+	Check *keyRequest // optional request that checks whether the account's key can be rotated
+	// request that creates the new key; it either sends the key or receives it in the response
+	Make  *keyRequest
+	Proof *keyRequest // read-only request that checks whether a key is valid, by authenticating with it
+	End   *keyRequest // request that revokes the old key
 	Left  *keyRequest // request that lists an account's keys; nil if an account has only one key
 }
 
 // keyRequest is one request of a description.
 type keyRequest struct {
-	Do          string // method and path, such as "DELETE /keys/{old.id}"
-	Headers     map[string]string
-	JSON        any
-	OK, Refused []string          // response patterns, such as "404" or "401 /reason=Login failed"
-	Take        map[string]string // maps a placeholder to a JSON pointer into the response
+	Do      string // method and path, such as "DELETE /keys/{old.id}"
+	Headers map[string]string
+	JSON    any
+	// patterns for responses that mean success and a rejected key, such as "404" or "401
+	// /reason=Login failed"
+	OK, Rejected []string
+	Take         map[string]string // values to extract from the response: placeholder name -> JSON pointer
 
-	Items, Name, ID string // for Left: JSON pointers to the list, and to the name and ID within each item
+	// only for the request that lists keys: JSON pointers to the list, and to each item's name and
+	// ID
+	Items, Name, ID string
 }
 
 var (
 	keyPlaceholder = regexp.MustCompile(`\{(\w+)(?:\.([\w.-]+))?\}`)
-	// Servers and proxies log URLs, so only names and IDs are allowed in them.
+	// requestLine matches the method and path of a request. The path may have placeholders only for
+	// user names and IDs, never for keys, because servers and proxies log URLs.
 	requestLine     = regexp.MustCompile(`^(GET|POST|PUT|PATCH|DELETE) /([\w./?=&:,~@-]|%[[:xdigit:]]{2}|\{(admin|account|now|new|old|key)\.(username|id)\})*$`)
 	responsePattern = regexp.MustCompile(`^[2-5]\d\d( /[^=]*=.*)?$`)
 	headerName      = regexp.MustCompile(`^[\w-]+$`)
@@ -86,7 +94,8 @@ func parseDescription(text string) (*description, error) {
 	return d, d.validate()
 }
 
-// serviceGenerates reports whether the service chooses the key.
+// serviceGenerates reports whether the service generates the new key, instead of receiving one from
+// Hizo.
 func (d *description) serviceGenerates() bool { return d.Make.Take["new.password"] != "" }
 
 func (d *description) validate() error {
@@ -96,7 +105,7 @@ func (d *description) validate() error {
 	for _, part := range []struct {
 		name    string
 		request *keyRequest
-		scopes  string // placeholder scopes that are available in this request
+		scopes  string // the scopes that this request may use in its {scope.field} placeholders
 	}{
 		{"admin", &keyRequest{Do: "GET /", Headers: d.Admin}, "admin now login"},
 		{"login", d.Login, "admin now"},
@@ -114,8 +123,8 @@ func (d *description) validate() error {
 		}
 	}
 	switch id := d.Make.Take["new.id"]; {
-	case !d.Proof.uses("{key.password}") || len(d.Proof.OK) == 0 || len(d.Proof.Refused) == 0:
-		return errors.New("proof must send {key.password}, and list the responses ok and refused")
+	case !d.Proof.uses("{key.password}") || len(d.Proof.OK) == 0 || len(d.Proof.Rejected) == 0:
+		return errors.New("proof must send {key.password}, and list the responses ok and rejected")
 	case !d.serviceGenerates() && !d.Make.uses("{new.password}"):
 		return errors.New("make must send {new.password}, or take it from the response")
 	case id != "" && (!d.serviceGenerates() || id == d.Make.Take["new.password"]):
@@ -137,7 +146,7 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 	for _, match := range r.placeholders() {
 		if bare := match[1] == "name" || match[1] == "random"; !slices.Contains(scopes, match[1]) ||
 			bare != (match[2] == "") {
-			return fmt.Errorf("there is no %s here; placeholders begin with %s", match[0], strings.Join(scopes, ", "))
+			return fmt.Errorf("unknown placeholder %s; placeholders begin with %s", match[0], strings.Join(scopes, ", "))
 		}
 	}
 	for name, text := range r.Headers {
@@ -145,7 +154,7 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 			return err
 		}
 	}
-	for _, response := range slices.Concat(r.OK, r.Refused) {
+	for _, response := range slices.Concat(r.OK, r.Rejected) {
 		if !responsePattern.MatchString(response) {
 			return fmt.Errorf(`the response %q has neither the form "404" nor "401 /reason=Login failed"`, response)
 		}
@@ -160,10 +169,12 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 		}
 	}
 	switch {
-	case part != "proof" && r.Refused != nil, part != "left" && r.Items+r.Name+r.ID != "":
-		return errors.New("refused belongs to proof; items, name and id belong to left")
+	case part != "proof" && r.Rejected != nil, part != "left" && r.Items+r.Name+r.ID != "":
+		return errors.New("rejected belongs to proof; items, name and id belong to left")
 	case part == "left":
-		pointers = append(pointers, r.Items+"/", r.Name, r.ID) // without items, the whole response is the list
+		// The appended "/" lets an empty Items pass the check below. It means that the whole
+		// response is the list.
+		pointers = append(pointers, r.Items+"/", r.Name, r.ID)
 	}
 	if slices.ContainsFunc(pointers, func(p string) bool { return !strings.HasPrefix(p, "/") }) {
 		return errors.New("take, items, name and id need JSON pointers, such as /data/id")

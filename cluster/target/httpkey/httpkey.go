@@ -1,6 +1,7 @@
-// Package httpkey rotates an API key at a service, using the requests listed in a description
-// (description.go). Either one account has several keys that the service can list, or two accounts
-// with one key each alternate (target.Alternation).
+// Package httpkey rotates an API key at an HTTP service. A YAML description (description.go)
+// defines the requests to send. There are two modes. If the service can list an account's keys, one
+// account has the old and the new key at the same time. Otherwise two accounts with one key each
+// alternate (target.Alternation).
 package httpkey
 
 import (
@@ -31,7 +32,7 @@ type call struct {
 	service *description
 	url     *url.URL
 	tls     *tls.Config
-	idField string // the secret's field that holds the service's ID for the key
+	idField string // name of the secret's field that stores the ID that the service gave the key
 
 	api    jsonapi.Client
 	scopes map[string]target.Value // values of the {scope.field} placeholders
@@ -144,7 +145,7 @@ func (h rotator) Apply(ctx context.Context, a target.Attempt) error {
 }
 
 func (h rotator) Verify(ctx context.Context, a target.Attempt) error {
-	return h.call("verify", a, func(c *call) error { return target.PermanentIfRefused(c.VerifyLogin(ctx, a.New)) })
+	return h.call("verify", a, func(c *call) error { return target.PermanentIfRejected(c.VerifyLogin(ctx, a.New)) })
 }
 
 func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
@@ -163,8 +164,8 @@ func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
 		if err != nil {
 			return err
 		}
-		// A service may reuse the ID of a revoked key. So the old ID is trusted only while the old
-		// key is valid.
+		// Match the old key by its ID only if that key is still valid. Once it is revoked, the
+		// service may have given its ID to another key.
 		valid, err := c.IsValid(ctx, a.Old)
 		if err != nil {
 			return err
@@ -241,8 +242,8 @@ func (c *call) keyPrefix() string {
 	return fmt.Sprintf("hizo-%x-", sum[:8])
 }
 
-// keyName returns the name of this attempt's key. Names sort in attempt order, so a delayed call
-// can recognize the keys of later attempts and keep them.
+// keyName returns the name of the key that this attempt creates. Names sort in the order of the
+// attempts, so a delayed call can recognize newer keys and avoid revoking them.
 func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.keyPrefix(), c.Attempt.ID) }
 
 func (c *call) isEarlier(k listedKey) bool {

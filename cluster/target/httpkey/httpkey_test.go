@@ -23,7 +23,7 @@ url: https://service.example
 accounts: [a, b]
 admin: {Basic: "{admin.username}:{admin.password}"}
 make: {do: "PUT /users/{new.username}?for={new.username}", json: {keys: ["{new.password}"], days: 90}}
-proof: {do: GET /me, headers: {X-Key: "{key.password}"}, ok: ["200"], refused: ["401 /errors/0=wrong"]}
+proof: {do: GET /me, headers: {X-Key: "{key.password}"}, ok: ["200"], rejected: ["401 /errors/0=wrong"]}
 end: {do: "DELETE /users/{old.username}/key"}
 `
 
@@ -44,7 +44,7 @@ func TestDescriptionsAreChecked(t *testing.T) {
 		{"https://", "http://", "option url"},
 		{"https://", "https://me:pass@", "option url"},
 		{"service.example", "service.example/{admin.password}", "option url"},
-		{"service.example", "169.254.169.254", "refused by this node"},
+		{"service.example", "169.254.169.254", "rejected by this node"},
 		{"GET /me", "GET https://other.example/me", "METHOD /path"},
 		{"GET /me", "GET .other.example/me", "METHOD /path"},
 		{"GET /me", "CONNECT /me", "METHOD /path"},
@@ -55,7 +55,7 @@ func TestDescriptionsAreChecked(t *testing.T) {
 		{"90}", "90}, take: {new.password: key}", "JSON pointers"},
 		{"X-Key", "host", "can't be set"},
 		{"{admin.username}:{admin.password}", "root:pass", "stored in the clear"},
-		{"{key.password}", "{admin.password}", "there is no {admin.password} here"},
+		{"{key.password}", "{admin.password}", "unknown placeholder {admin.password}"},
 		{"{key.password}", "x", "proof must send"},
 		{"{new.password}", "{random}", "make must send"},
 		{"{old.username}", "{now.username}", "end {old.username}"},
@@ -114,9 +114,9 @@ func TestValuesDoNotChangeTheFormOfARequest(t *testing.T) {
 func TestResponsesAreNeitherShownNorFollowed(t *testing.T) {
 	to := httpkey.New(targettest.Loopback)
 	for _, c := range []struct {
-		status  int
-		body    string
-		refused bool
+		status   int
+		body     string
+		rejected bool
 	}{
 		{401, `{"errors":["wrong","canary"]}`, true},
 		{401, `{"errors":["canary"]}`, false},
@@ -126,7 +126,7 @@ func TestResponsesAreNeitherShownNorFollowed(t *testing.T) {
 	} {
 		a, requests := respondWith(t, c.status, c.body)
 		made, proven := to.Apply(t.Context(), a), to.Verify(t.Context(), a)
-		if made == nil || proven == nil || errors.Is(proven, target.ErrRefused) != c.refused || len(requests) != 2 ||
+		if made == nil || proven == nil || errors.Is(proven, target.ErrRejected) != c.rejected || len(requests) != 2 ||
 			strings.Contains(fmt.Sprint(made, proven), "canary") {
 			t.Errorf("%d %.30s: %v; %v; %d requests", c.status, c.body, made, proven, len(requests))
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// fieldFor returns the field that {scope.name} refers to. Options can rename the fields of the
-// rotated secret.
+// fieldFor returns the name of the secret field that the placeholder {scope.name} refers to. The
+// two names can differ, because options such as username_field rename the rotated secret's fields.
 func (c *call) fieldFor(scope, name string) string {
 	if scope == "admin" || scope == "login" {
 		return name
@@ -39,8 +39,8 @@ func (f *templateFiller) fail(text string) {
 	f.err = cmp.Or(f.err, f.call.Permanent("%s: %s", f.request.Do, text))
 }
 
-// fill replaces the placeholders in one pass, so a value that looks like a placeholder stays as it
-// is.
+// fill replaces the placeholders in a template. It makes a single pass, so a substituted value that
+// looks like a placeholder is not expanded again.
 func (f *templateFiller) fill(template string, escape func(string) string) string {
 	return keyPlaceholder.ReplaceAllStringFunc(template, func(text string) string {
 		match := keyPlaceholder.FindStringSubmatch(text)
@@ -101,8 +101,8 @@ func (f *templateFiller) headers(templates map[string]string) map[string]string 
 	return headers
 }
 
-// send fills in the placeholders of r and sends the request. The headers of r override those in
-// common.
+// send fills in the placeholders of r and sends the request. The headers of r override the common
+// headers.
 func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string) (jsonapi.Response, error) {
 	f := &templateFiller{call: c, request: r}
 	method, template, _ := strings.Cut(r.Do, " ")
@@ -122,7 +122,9 @@ func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) 
 		return nil, err
 	}
 	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
-	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // transient like 401: the admin password may be rotating too
+	// Treat a 400 from the login as transient, like a 401. The administrator's password may be in
+	// the middle of its own rotation.
+	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest:
 		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret",
 			r.Do, c.url.Host)
 	case !ok:
@@ -143,14 +145,14 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	c.scopes["key"] = v
 	proof := c.service.Proof
 	response, err := c.send(ctx, proof, nil)
-	switch ok, wrong := response.Matches(proof.OK...), response.Matches(proof.Refused...); {
+	switch ok, wrong := response.Matches(proof.OK...), response.Matches(proof.Rejected...); {
 	case err != nil:
 		return err
 	case ok == wrong:
 		return c.Transient(nil, "%s: the response of %s, with status %d, does not say whether the key is valid",
 			proof.Do, c.url.Host, response.Status)
 	case wrong:
-		return c.Transient(target.ErrRefused, "%s: %s rejects the key, with status %d", proof.Do, c.url.Host,
+		return c.Transient(target.ErrRejected, "%s: %s rejects the key, with status %d", proof.Do, c.url.Host,
 			response.Status)
 	}
 	return nil

@@ -55,7 +55,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	if at.TLS != nil && !c.startTLS {
 		secure := tls.Client(conn, at.TLS)
 		if err := secure.HandshakeContext(ctx); err != nil {
-			_ = raw.Close() // the connection has already failed
+			_ = raw.Close()
 			return nil, c.NetworkError(ctx, at, err)
 		}
 		conn = secure
@@ -90,7 +90,7 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	}
 	switch code := e.ResultCode; code {
 	case ldap.LDAPResultInvalidCredentials:
-		return s.Transient(target.ErrRefused,
+		return s.Transient(target.ErrRejected,
 			"%s rejects the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
 	case ldap.LDAPResultReferral, ldap.LDAPResultUnwillingToPerform:
 		return s.Transient(errReplica,
@@ -111,14 +111,15 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	}
 }
 
-// open binds as c.caller, and reads the account's entry.
+// open connects with the credentials in c.caller, and reads the LDAP entry of the account being
+// rotated.
 func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 	s, err := c.connect(ctx, at, c.caller)
-	if c.self && target.IsRefused(err) && c.New.IsSet() && !c.New.Password.Equal(c.caller.Password) {
+	if c.self && target.IsRejected(err) && c.New.IsSet() && !c.New.Password.Equal(c.caller.Password) {
 		s, err = c.connect(ctx, at, c.New)
 	}
 	if c.self {
-		err = target.PermanentIfRefused(err)
+		err = target.PermanentIfRejected(err)
 	}
 	if err != nil {
 		return nil, err
@@ -147,7 +148,7 @@ func (s *session) read(ctx context.Context) error {
 }
 
 // change adds and removes values of userPassword, provided that the entry is unchanged since it was
-// read. Without any values, only entryCSN changes.
+// read. If both lists are empty, the write only updates the entry's version (entryCSN).
 func (s *session) change(ctx context.Context, add, remove []string) error {
 	r := ldap.NewModifyRequest(s.dn, nil)
 	if len(add) > 0 {
@@ -159,18 +160,20 @@ func (s *session) change(ctx context.Context, add, remove []string) error {
 	return s.modifyIf(ctx, "(entryCSN="+ldap.EscapeFilter(s.csn)+")", r)
 }
 
-// modifyIf sends a change with the assertion control of RFC 4528.
+// modifyIf sends a modification that the server applies only if the entry matches the filter. It
+// uses the assertion control of RFC 4528.
 func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyRequest) error {
 	compiled, err := ldap.CompileFilter(filter)
 	if err != nil {
-		return s.Permanent("%s shows an entryCSN that makes no filter", s.at)
+		return s.Permanent("%s shows an entryCSN that is not valid in a filter", s.at)
 	}
 	r.Controls = []ldap.Control{ldap.NewControlString("1.3.6.1.1.12", true, string(compiled.Bytes()))}
 	return s.describeError(ctx, s.dn, s.conn.Modify(r))
 }
 
-// primary opens a session at the first writable host. It probes each host with a modification whose
-// assertion is always false: a replica rejects the write before it evaluates the assertion.
+// primary opens a session at the first writable host. It probes each host with a conditional
+// modification whose condition is always false, so nothing is changed. A writable server reports
+// the failed condition, whereas a replica rejects the write before it evaluates the condition.
 func (c *call) primary(ctx context.Context) (*session, error) {
 	var why error
 	replicas := 0
@@ -195,8 +198,8 @@ func (c *call) primary(ctx context.Context) (*session, error) {
 	return nil, why
 }
 
-// forEachServer calls f with a session at each server. It skips hosts that are down as long as one
-// is up, because they replicate the entry when they return.
+// forEachServer calls f with a session at each server. It skips hosts that are down, because they
+// receive the change through replication when they return. At least one host must be up.
 func (c *call) forEachServer(ctx context.Context, f func(*session) error) error {
 	down := 0
 	for i, at := range c.servers {
@@ -220,18 +223,19 @@ func (s *session) hasPassword(l target.Login) bool {
 	return len(same) > 0
 }
 
-// verifyLogin logs in at the session's server, as a job would. It does not try a password that the
-// entry shows to be wrong, because failed logins can lock the account (pwdLockout).
+// verifyLogin logs in to the session's server with the given credentials. If the entry's stored
+// hashes already show that the password is wrong, it returns an error without logging in, because
+// failed logins can lock the account (pwdLockout).
 func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
 	same, unknown := matchPassword(s.values, l.Password)
 	if len(s.values) > 0 && len(same)+len(unknown) == 0 {
-		return s.Transient(target.ErrRefused,
+		return s.Transient(target.ErrRejected,
 			"the value of the secret is not a password of %s at %s: store the right one with `hizo secret put`, or use `hizo rotation run --reset`", s.dn, s.at)
 	}
 	job, err := s.connect(ctx, s.at, l)
 	if err == nil {
 		job.close()
-	} else if target.IsRefused(err) && len(same) > 0 {
+	} else if target.IsRejected(err) && len(same) > 0 {
 		return s.Permanent("%s has the password of %s, yet rejects the login: its administrator has to check the access rules for this node (olcAccess), "+
 			"the password policy (pwdAccountLockedTime, pwdMaxAge) and the module for the hash", s.at, s.dn)
 	}
@@ -249,7 +253,7 @@ func (s *session) oldValues(ctx context.Context) ([]string, error) {
 		return same, nil
 	}
 	switch err := s.verifyLogin(ctx, s.Old); {
-	case target.IsRefused(err):
+	case target.IsRejected(err):
 		unknown = nil
 	case err != nil:
 		return nil, err
@@ -258,5 +262,6 @@ func (s *session) oldValues(ctx context.Context) ([]string, error) {
 	case len(unknown) > 1:
 		return nil, s.Permanent("%s has %d passwords whose hashes Hizo can't compare, so it could not tell which one to retire: keep one of them", s.dn, len(unknown))
 	}
-	return unknown, s.read(ctx) // reread, because the password policy records logins in the entry
+	// read the entry again, because the server's password policy may update it on each login
+	return unknown, s.read(ctx)
 }

@@ -37,8 +37,9 @@ func hashPassword(scheme string, password secret.Bytes) string {
 	return "{" + scheme + "}" + base64.StdEncoding.EncodeToString(salted(hashSchemes[scheme](), password, salt))
 }
 
-// matchPassword returns the userPassword values that match password, and separately the values in
-// schemes that only the server can check, such as {ARGON2}.
+// matchPassword compares a password with the stored userPassword values. It returns the values that
+// match, and the values that it cannot check because their hash scheme is unsupported, such as
+// {ARGON2}.
 func matchPassword(values []string, password secret.Bytes) (same, unknown []string) {
 	for _, value := range values {
 		stored, want := []byte(value), password.Reveal()

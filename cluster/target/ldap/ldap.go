@@ -85,8 +85,8 @@ func sameDN(a, b string) bool {
 	return errA == nil && errB == nil && x.EqualFold(y)
 }
 
-// atPrimary calls f with a session on the primary, and with the userPassword values on that server
-// that match the old password.
+// atPrimary opens a session on the writable server and calls f. It passes f the entry's
+// userPassword values that match the old password.
 func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) error) error {
 	s, err := c.primary(ctx)
 	if err != nil {
@@ -103,12 +103,13 @@ func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) e
 	return f(s, old)
 }
 
-// verifyOld logs in with the current value, unless there is none or the attempt is a reset.
+// verifyOld checks that the server accepts the secret's current value. It does nothing if there is
+// no current value, or if the attempt is a reset (`hizo rotation run --reset`).
 func (s *session) verifyOld(ctx context.Context) error {
 	if !s.Old.IsSet() || s.Attempt.Reset {
 		return nil
 	}
-	return target.PermanentIfRefused(s.verifyLogin(ctx, s.Old))
+	return target.PermanentIfRejected(s.verifyLogin(ctx, s.Old))
 }
 
 func (rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
@@ -133,7 +134,9 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 			return c.Permanent("the new value has no field %s", c.Fields.PasswordField)
 		case s.hasPassword(c.New):
 			return nil
-		case c.Old.IsSet() && !a.Reset && len(old) == 0: // also stops a delayed call from restoring a retired password
+		// this check also stops a delayed Apply from restoring a password that a later rotation
+		// revoked
+		case c.Old.IsSet() && !a.Reset && len(old) == 0:
 			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
 		}
 		return s.change(ctx, []string{hashPassword(c.scheme, c.New.Password)}, nil)
@@ -154,7 +157,7 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 		if primary.hasPassword(c.New) && len(s.values) > 0 && !s.hasPassword(c.New) {
 			return c.Transient(nil, "the password has not reached %s yet: check its replication", s.at)
 		}
-		return target.PermanentIfRefused(s.verifyLogin(ctx, c.New))
+		return target.PermanentIfRejected(s.verifyLogin(ctx, c.New))
 	})
 }
 
@@ -178,16 +181,16 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return c.forEachServer(ctx, func(s *session) error {
 		if err := s.verifyLogin(ctx, c.Old); err == nil {
 			return c.Transient(nil, "%s still accepts the old password: check its replication", s.at)
-		} else if !target.IsRefused(err) {
+		} else if !target.IsRejected(err) {
 			return err
 		}
 		return s.verifyLogin(ctx, c.New)
 	})
 }
 
-// Fence removes the new password, unless the old password is invalid and the removal would lock the
-// account out. It writes to the entry even if there is nothing to remove, so that the server
-// rejects an Apply that is still in flight.
+// Fence rolls the attempt back by removing the new password. It keeps the new password if the old
+// one is invalid, to avoid locking the account out. It writes to the entry even if there is nothing
+// to remove. That changes entryCSN, so the server rejects an Apply that is still in flight.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || !c.New.IsSet() {
@@ -201,10 +204,12 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 		if err := s.change(ctx, nil, remove); len(remove) > 0 || !errors.Is(err, target.ErrPermanent) {
 			return err
 		}
-		return nil // the server denies all changes, so a late Apply fails too
+		return nil // nothing to remove, and the server denies writes, so a delayed Apply will fail too
 	})
-	if c.self && target.IsRefused(err) {
-		return nil // neither password is valid
+	if c.self && target.IsRejected(err) {
+		// the account accepts neither the old nor the new password, so there is nothing to roll
+		// back
+		return nil
 	}
 	return err
 }

@@ -56,26 +56,26 @@ func TestLDAPEntries(t *testing.T) {
 		return a
 	}
 	for name, c := range map[string]struct {
-		values, kept   []string
-		reset, refused bool
-		refusal        string
+		values, kept    []string
+		reset, rejected bool
+		rejection       string
 	}{
 		"not hashed":         {values: []string{"first-password"}},
 		"unknown hash":       {values: []string{"other-password", firstCrypt}, kept: []string{"other-password"}},
 		"another password":   {values: []string{otherCrypt, firstSSHA}, kept: []string{otherCrypt}},
-		"two unknown hashes": {values: []string{otherCrypt, firstCrypt}, refusal: "which one to retire"},
-		"out of step":        {values: []string{"other-password"}, refusal: "--reset", refused: true},
+		"two unknown hashes": {values: []string{otherCrypt, firstCrypt}, rejection: "which one to retire"},
+		"out of step":        {values: []string{"other-password"}, rejection: "--reset", rejected: true},
 		"reset":              {values: []string{"other-password"}, kept: []string{"other-password"}, reset: true},
-		"remote":             {values: []string{firstSSHA}, refusal: "olcAccess"},
+		"remote":             {values: []string{firstSSHA}, rejection: "olcAccess"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dn := db.Account(t, name, "", c.values...)
 			a := attempt(dn)
 			a.Reset = c.reset
 			before := db.Values(t, dn, "entryCSN")
-			err := targettest.DryRunAndStage(t, to, &a, c.refusal)
-			if errors.Is(err, target.ErrRefused) != c.refused {
-				t.Errorf("ErrRefused should be %v: %v", c.refused, err)
+			err := targettest.DryRunAndStage(t, to, &a, c.rejection)
+			if errors.Is(err, target.ErrRejected) != c.rejected {
+				t.Errorf("ErrRejected should be %v: %v", c.rejected, err)
 			}
 			if !slices.Equal(before, db.Values(t, dn, "entryCSN")) {
 				t.Error("the entry has changed before apply")
@@ -107,13 +107,15 @@ func TestLDAPEntries(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	t.Run("a change that arrives after the fence is refused", func(t *testing.T) {
+	t.Run("a change that arrives after the fence is rejected", func(t *testing.T) {
 		dn := db.Account(t, "late", "", firstSSHA)
 		a, proxy := attempt(dn), servertest.StartProxy(t, db.Port)
 		_ = targettest.DryRunAndStage(t, to, &a, "")
 		through := a
 		through.Config = proxy.Config(a.Config)
-		for n := range 50 { // requests can be coalesced into one chunk, so the modify request has no fixed position
+		// try several times: the proxy freezes the nth chunk of data, and the chunk that holds the
+		// modify request varies
+		for n := range 50 {
 			frozen, done := proxy.FreezeRequest(n%10), make(chan error, 1)
 			go func() { done <- to.Apply(t.Context(), through) }()
 			select {

@@ -25,7 +25,7 @@ var (
 	errRejected      = errors.New("the server runs, and has rejected the login")
 	errAuthenticated = errors.New("the server has accepted the password, and then ended the login")
 	errBlocked       = errors.New("too many wrong passwords have blocked the account")
-	errNoAccount     = errors.New("there is no such account")
+	errNoAccount     = errors.New("account not found")
 )
 
 // accountName identifies a MariaDB account: a user name, and a pattern for the hosts that it may
@@ -40,7 +40,7 @@ func (a accountName) quoted() string { return quoteName(a.user) + "@" + quoteNam
 
 func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
-// session is a database connection that lasts for one call of the target.
+// session is a database connection that lasts for one rotation step or lease operation.
 type session struct {
 	*sql.Conn
 	db   *sql.DB
@@ -60,11 +60,12 @@ func openSession(
 	c.MultiStatements = multiStatements
 	c.ConnectionAttributes = "program_name:" + name
 	c.Logger = log.New(io.Discard, "", 0) // the driver would log untrusted text from the server
-	// The server closes idle sessions, so a paused leader does not hold its lock forever.
+	// Have the server close idle sessions. Otherwise a Hizo node that hangs would hold its lock on
+	// the account forever.
 	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5", "max_statement_time": "10"}
 	connector, err := mysql.NewConnector(c)
 	if err != nil {
-		return nil, s.Permanent("the options do not make a connection")
+		return nil, s.Permanent("invalid connection options")
 	}
 	db := sql.OpenDB(connector)
 	conn, err := db.Conn(ctx)
@@ -75,7 +76,7 @@ func openSession(
 		conn, err = db.Conn(ctx)
 	}
 	if err != nil {
-		_ = db.Close() // no connection was opened
+		_ = db.Close()
 		var mark error
 		_, responded := errors.AsType[*mysql.MySQLError](err)
 		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate ||
@@ -141,9 +142,9 @@ func (m *session) checkVersion(ctx context.Context) error {
 	return nil
 }
 
-// lock takes the named lock that serializes changes to an account. It kills any session that holds
-// the lock, because only a stopped leader can have left such a session, during this attempt or an
-// earlier one.
+// lock takes the named lock that serializes changes to an account. If another session holds the
+// lock, lock kills that session. This is safe, because only the Raft leader takes the lock, so any
+// other holder was left behind by a former leader.
 func (m *session) lock(ctx context.Context, a accountName) error {
 	sum := sha256.Sum256([]byte("hizo/" + a.quoted()))
 	name := "hizo/" + hex.EncodeToString(sum[:16])
@@ -198,7 +199,7 @@ func (r authRule) accepts(l target.Login) bool {
 // isPassword reports whether the rule uses one of the password plugins that Hizo sets.
 func (r authRule) isPassword() bool { return r.Plugin == pluginNative || r.Plugin == pluginEd25519 }
 
-// isPlaceholder reports whether the rule is a password rule without a usable password.
+// isPlaceholder reports whether the rule uses a password plugin but has no usable password hash.
 func (r authRule) isPlaceholder() bool {
 	return r.isPassword() && (r.Auth == "" || r.Auth == "invalid")
 }
@@ -226,7 +227,7 @@ func (m *session) priv(ctx context.Context, a accountName) (text []byte, err err
 		a.host).Scan(&text)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, m.Transient(errors.Join(target.ErrPermanent, errNoAccount),
-			"there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
+			"account %s not found at %s: set option user_host if its hosts are others", a, m.addr)
 	}
 	return text, describeError(ctx, m.Step, m.addr, err, a.String())
 }
@@ -259,7 +260,8 @@ func (m *session) set(ctx context.Context, a accountName, rules []authRule) erro
 	}
 	var clauses []string
 	for _, r := range rules {
-		if strings.Contains(r.Auth, `\`) { // whether a backslash is an escape character depends on sql_mode
+		// a backslash cannot be quoted reliably, because its meaning depends on sql_mode
+		if strings.Contains(r.Auth, `\`) {
 			return m.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
 		}
 		clauses = append(clauses, r.clause())
@@ -272,8 +274,8 @@ func hasErrorNumber(err error, number uint16) bool {
 	return ok && e.Number == number
 }
 
-// describeError converts err to a target error that contains no text from the server. account names
-// the affected account in the message.
+// describeError converts err to a target error that contains no text from the server. The account
+// argument is the account that the message mentions.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, account string) error {
 	if err == nil {
 		return nil
@@ -287,14 +289,14 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
 			// The driver returns this error if the server requests authentication a third time.
-			return s.Transient(target.ErrRefused,
+			return s.Transient(target.ErrRejected,
 				"%s rejects the login of %s, or the account has more than two passwords", a, account)
 		}
 		return s.NetworkError(ctx, a, err)
 	}
 	switch n := e.Number; n {
 	case 1045, 1698:
-		return s.Transient(target.ErrRefused, "%s rejects the login of %s (error %d)", a, account, n)
+		return s.Transient(target.ErrRejected, "%s rejects the login of %s (error %d)", a, account, n)
 	case 4151:
 		return s.Permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
 	case 4150:
@@ -322,7 +324,7 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1044, 1142, 1143, 1227, 1370:
 		return s.Permanent("permission denied: the administrator cannot change %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
 	case 1396:
-		return s.Permanent("there is no account %s at %s, or it cannot be changed (error %d)", account, a, n)
+		return s.Permanent("account %s not found at %s, or it cannot be changed (error %d)", account, a, n)
 	case 1290, 1836:
 		return s.Transient(nil, "%s rejects the change (error %d): check its read_only and strict_password_validation",
 			a, n)

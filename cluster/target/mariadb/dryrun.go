@@ -97,7 +97,7 @@ func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *s
 		r.Add(target.Unchecked, "the replication filters of %s", s.addr)
 	} else if len(filters) > 0 {
 		r.Add(target.Warning,
-			"%s has replication filters, such as replicate_do_db: if they leave out ALTER USER, the rotation is given up", s.addr)
+			"%s has replication filters, such as replicate_do_db: if they leave out ALTER USER, the rotation is abandoned", s.addr)
 	}
 }
 
@@ -125,8 +125,8 @@ func (m *session) readSettings(ctx context.Context, a accountName) (members map[
 	return members, err
 }
 
-// compareAccounts reports differences between the two accounts that a job would notice. Ownership
-// is not compared, because tables have no owner.
+// compareAccounts reports differences in settings and privileges between the two alternating
+// accounts. It does not compare ownership, because MariaDB tables have no owner.
 func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server) {
 	var settings [2]map[string]json.RawMessage
 	for i, name := range c.Accounts {
@@ -141,7 +141,7 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 		"access", "default_role", "ssl_type", "ssl_cipher", "x509_issuer", "x509_subject", "password_lifetime",
 		"max_questions", "max_updates", "max_connections", "max_user_connections", "max_statement_time",
 	} {
-		// A setting that is missing, empty or zero is the default.
+		// Treat missing, empty and zero settings as equal, because they all mean the default.
 		if strings.TrimLeft(string(settings[0][name]), `0."`) != strings.TrimLeft(string(settings[1][name]), `0."`) {
 			differ = append(differ, strings.Replace(name, "access", "global privileges", 1))
 		}

@@ -16,7 +16,7 @@ import (
 // reaches neither the server nor its log.
 const (
 	pluginNative  = "mysql_native_password"
-	pluginEd25519 = "ed25519" // since 10.1.22, where the plugin auth_ed25519 is installed
+	pluginEd25519 = "ed25519" // needs MariaDB 10.1.22 or later, with the auth_ed25519 plugin installed
 )
 
 // passwordRule returns the authentication rule for a password.
@@ -35,8 +35,8 @@ func nativeHash(password secret.Bytes) string {
 	return "*" + strings.ToUpper(hex.EncodeToString(outer[:]))
 }
 
-// ed25519Hash returns a public key in unpadded base64. Its secret scalar is derived from the
-// password as RFC 8032, section 5.1.5, derives it from a seed.
+// ed25519Hash returns what the ed25519 plugin stores for a password: a public key in unpadded
+// base64. The key is derived as in RFC 8032, section 5.1.5, with the password as the seed.
 func ed25519Hash(password secret.Bytes) string {
 	digest := sha512.Sum512(password.Reveal())
 	scalar, err := edwards25519.NewScalar().SetBytesWithClamping(digest[:32])

@@ -3,12 +3,12 @@
 //	mode=dual          one account, which accepts both passwords until the old one is retired
 //	mode=alternating   two accounts in turn, for a proxy between client and server that knows one password per account
 //
-// Since 10.4, an account can have several authentication rules (IDENTIFIED VIA … OR …). Apply adds
-// a rule for the new password, Retire removes the old password's rule, and Fence removes the new
-// one's. These changes are idempotent and safe if they arrive late. Apply also checks that the old
-// password is valid, so a call that arrives after another rotation does not restore a retired
-// password. A session holds a named lock while it changes an account, and the next session kills
-// the lock's holder.
+// Since MariaDB 10.4, an account can have several authentication rules (IDENTIFIED VIA … OR …).
+// Apply adds a rule for the new password, Retire removes the old password's rule, and Fence (the
+// rollback) removes the new password's rule. These changes are idempotent and safe if they arrive
+// late. Apply also checks that the old password is valid, so a call that arrives after another
+// rotation does not restore a retired password. A session holds a named lock while it changes an
+// account. If a former leader's session still holds the lock, the next session kills that session.
 //
 // The order of the rules matters to clients. The server tries the first rule with the client's
 // initial response, and sends an authentication switch request for each further rule.
@@ -38,7 +38,9 @@ func New() target.Target { return rotator{} }
 type call struct {
 	target.PasswordCall
 	serverOptions
-	verify   bool   // if false, nodes cannot log in as the account, so only its stored hash is checked
+	// whether to verify by logging in as the account; if false, only the stored password hash is
+	// checked
+	verify   bool
 	userHost string // host part of the account name, 'user'@'host'
 	plugin   string
 }
@@ -80,7 +82,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 			return err
 		}
 		if c.MustVerifyOld() {
-			// Ignore errBlocked: the stored hash is correct, and the rotation unblocks the account.
+			// Ignore errBlocked, which means that too many failed logins have blocked the account.
+			// verifyLogin has already matched the old password against the stored hash, and
+			// changing the password unblocks the account.
 			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil &&
 				!errors.Is(err, errBlocked) {
 				return err
@@ -92,9 +96,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 	return v, err
 }
 
-// verifyLogin checks the account's stored password hash on s, and then logs in. The hash check is
-// needed because the server returns the same error for a wrong password, a wrong host and a missing
-// certificate.
+// verifyLogin checks the account's stored password hash on server s, and then logs in. A failed
+// login alone would not show that the password is wrong, because the server returns the same error
+// for a disallowed host or a missing certificate.
 func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
 	if s == g.primary {
 		if err := c.checkStoredPassword(ctx, s.session, l); err != nil {
@@ -109,7 +113,7 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 		return nil
 	}
 	err := c.login(ctx, s, l)
-	if !target.IsRefused(err) {
+	if !target.IsRejected(err) {
 		return err
 	}
 	why := "the host part of the account, or another account with this name,"
@@ -183,7 +187,7 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Retire removes the old password, and waits until the other servers have replicated that.
+// Retire removes the old password, and waits until the removal has reached the other servers.
 func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return runStep(ctx, a, "retire", func(c *call, g *group) error {
 		if err := c.retire(ctx, g.primary.session); err != nil || !c.Old.IsSet() {
@@ -197,8 +201,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// retire removes the old password. With two accounts, it also removes all other passwords of the
-// new account.
+// retire removes the old password. If two accounts alternate, it also removes all passwords except
+// the new one from the newly active account.
 func (c *call) retire(ctx context.Context, s *session) error {
 	if err := c.lock(ctx, s); err != nil {
 		return err
@@ -224,8 +228,8 @@ func (c *call) retire(ctx context.Context, s *session) error {
 	return c.removeRules(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.accepts(c.Old) })
 }
 
-// Fence kills the attempt's session and removes the new password. It keeps the new password if the
-// old one is invalid, to avoid locking the account out.
+// Fence rolls the attempt back: it kills the attempt's database session and removes the new
+// password. It keeps the new password if the old one is invalid, to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || c.New.Username == "" { // without a new value, the attempt has changed nothing
@@ -237,10 +241,10 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err = g.err; err == nil {
 		at, err = g.primary, c.fence(ctx, g.primary.session)
 	}
-	// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. The
-	// error can be ignored as long as the new password is not valid.
+	// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. Ignore
+	// the error if the server rejects the new password, because there is then nothing to roll back.
 	if errors.Is(err, errNoAccount) ||
-		target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
+		target.IsPermanent(err) && c.verify && target.IsRejected(c.login(ctx, at, c.New)) {
 		return nil
 	}
 	return err
@@ -271,7 +275,7 @@ func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *
 	return f(c, g)
 }
 
-// lock locks the accounts of the attempt.
+// lock takes the named lock of each account that the attempt changes.
 func (c *call) lock(ctx context.Context, s *session) error {
 	locks := []accountName{c.account(c.New)}
 	if c.Old.Username != "" && c.Old.Username != c.New.Username {

@@ -12,16 +12,17 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// MariaDB replicates accounts. So a call changes only the primary, and then waits until the other
-// servers have the change. A replica that is not read-only also accepts ALTER USER, but that change
-// would never reach the primary.
+// MariaDB replicates accounts. So this package changes them only on the primary, and then waits
+// until the other servers have the change. Finding the real primary matters: a replica that is not
+// read-only also accepts ALTER USER, but that change would never reach the primary.
 
-// replicaLagTimeout is how long one call waits for a replica. The leader calls again later.
+// replicaLagTimeout is how long one step waits for a replica to catch up. After that the step
+// fails, and is retried later.
 const replicaLagTimeout = 2 * time.Second
 
 // serverOptions are the options that list the servers.
 type serverOptions struct {
-	hosts    []target.Address // candidates for the primary; all but the primary may be down
+	hosts    []target.Address // servers that may be the primary; the others among them are allowed to be down
 	verifyAt []target.Address // additional servers that must be reachable
 	replica  bool             // allow changes at a server that is itself a replica
 }
@@ -35,13 +36,13 @@ func readServerOptions(o *target.Options) serverOptions {
 
 // server is one of the configured servers.
 type server struct {
-	*session       // the administrator's session; only addr is valid if err is set
+	*session       // connection as the administrator; if err is set, only its addr field is valid
 	err      error // error from connecting or logging in
 	required bool  // the server is listed in the "verify_at" option
 	state    map[string]string
 	replica  bool
-	// the server has replicated since startup, and the administrator cannot check whether it still
-	// does
+	// maybeReplica is set if the server has been a replica since it started, and the administrator
+	// lacks the privilege to check whether it still is.
 	maybeReplica bool
 }
 
@@ -53,8 +54,8 @@ func (s *server) number(name string) float64 {
 
 func (s *server) galera() bool { return s.state["WSREP_ON"] == "ON" }
 
-// readState determines the server's role. Slave_running is not enough, because it turns OFF as soon
-// as a replica loses its primary.
+// readState determines whether the server is a primary or a replica. The Slave_running variable
+// alone cannot tell, because it turns OFF as soon as a replica loses its primary.
 func (s *server) readState(ctx context.Context) error {
 	if err := s.checkVersion(ctx); err != nil {
 		return err
@@ -75,7 +76,8 @@ func (s *server) readState(ctx context.Context) error {
 	if s.replica = s.number("SLAVES_RUNNING") > 0; s.replica {
 		return nil
 	}
-	sources, err := s.column(ctx, "SHOW ALL SLAVES STATUS") // also lists replication that is stopped
+	// unlike SLAVES_RUNNING, this also shows replication that is stopped
+	sources, err := s.column(ctx, "SHOW ALL SLAVES STATUS")
 	if hasErrorNumber(err, 1227) {
 		s.maybeReplica, err = s.number("SLAVE_HEARTBEAT_PERIOD") > 0 && s.number("SLAVES_CONNECTED") == 0, nil
 	}
@@ -92,9 +94,9 @@ func (s *server) identity() string {
 	return s.state["HOSTNAME"] + " " + s.state["PORT"] + " " + s.state["SERVER_ID"]
 }
 
-// group holds the connections of one call to all servers.
+// group holds a connection to each server, for one rotation step or lease operation.
 type group struct {
-	servers []*server // servers in the "host" option come first
+	servers []*server // the servers of the "host" option, followed by those of "verify_at"
 	primary *server
 	err     error // reason why no primary was found
 }
@@ -140,7 +142,7 @@ func (m serverOptions) connect(
 
 // checkWritable returns nil if accounts may be changed at a server.
 func (m serverOptions) checkWritable(s *server) error {
-	var mark error // with several hosts the error is transient, because a failover may be in progress
+	var mark error // stays nil (transient) with several hosts, because a failover may be in progress
 	if len(m.hosts) == 1 {
 		mark = target.ErrPermanent
 	}
@@ -181,7 +183,8 @@ func (m serverOptions) choosePrimary(s target.Step, hosts []*server) (primary *s
 }
 
 // forEachOther calls f for each server except the primary, and stops at the first error. It skips
-// servers of option host that are down, because they replicate the changes when they return.
+// servers in the "host" option that are down, because they receive the changes through replication
+// when they return.
 func (g *group) forEachOther(f func(*server) error) error {
 	for _, s := range g.servers {
 		switch {
@@ -201,9 +204,10 @@ func (s *server) down() bool {
 	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err)
 }
 
-// waitForRules waits until an account's rules at a server satisfy wanted. The rules are nil if the
-// account does not exist. It does not poll with logins, because max_password_errors would block the
-// account.
+// waitForRules polls an account's authentication rules on a server until the `wanted` callback
+// returns true. The callback gets nil if the account does not exist. waitForRules reads the rules
+// instead of trying to log in, because repeated failed logins would block the account
+// (max_password_errors).
 func (g *group) waitForRules(ctx context.Context, s *server, a accountName, wanted func([]authRule) bool) error {
 	for end := time.Now().Add(replicaLagTimeout); ; {
 		last := time.Now().After(end)

@@ -14,15 +14,15 @@ import (
 // users manages MariaDB accounts for leases.
 //
 // MariaDB commits each statement separately, so a crash can leave an account with only some of its
-// privileges. Create then starts over, so the statements of option creation must be idempotent, as
-// GRANT is. The server can expire a password only after whole days (PASSWORD EXPIRE INTERVAL), so
-// only the cluster enforces shorter leases.
+// privileges. Create then starts over, so the statements in the "creation" option must be
+// idempotent, as GRANT is. The server can expire a password only after whole days (PASSWORD EXPIRE
+// INTERVAL). So a shorter lease ends on time only if Hizo is running to drop the account.
 //
-// Drop begins with ACCOUNT LOCK, so logins fail even if it is interrupted. Tables are kept, because
-// they belong to databases and not to accounts.
+// Drop first locks the account (ACCOUNT LOCK), so logins fail even if Drop is interrupted. Tables
+// are kept, because they belong to databases and not to accounts.
 type users struct{}
 
-// NewUsers returns the manager of lease users of kind "mariadb".
+// NewUsers returns the target.Users implementation that manages MariaDB accounts for leases.
 func NewUsers() target.Users { return users{} }
 
 // userCall is the state of one call that creates, renews or drops the database user of a lease.
@@ -67,7 +67,8 @@ func (c *userCall) lockPrimary(ctx context.Context, g *group) (*server, error) {
 	return g.primary, g.primary.lock(ctx, c.account)
 }
 
-// Create creates the user at the primary, and waits for the servers in option verify_at.
+// Create creates the user on the primary, and waits until it has replicated to the servers in the
+// "verify_at" option.
 func (users) Create(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "create")
 	if err != nil {
@@ -129,9 +130,9 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		"ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
 }
 
-// Drop drops the user at every configured server that is not a replica, because the user may exist
-// only at a former primary. At the replicas it waits until the user is gone, and kills the user's
-// sessions. It fails as long as a configured server is unreachable.
+// Drop drops the user on every configured server that is not a replica, because after a failover
+// the user may exist only on the former primary. On each replica, Drop waits until the user is gone
+// and kills the user's sessions. Drop returns an error if any configured server is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {
@@ -187,7 +188,8 @@ func (c *userCall) drop(ctx context.Context, s *server) error {
 	return s.exec(ctx, c.account.String(), "DROP USER IF EXISTS "+account)
 }
 
-// kill kills the user's sessions at one server. KILL is not replicated.
+// kill kills the user's sessions on one server. It must run on each server, because KILL is not
+// replicated.
 func (c *userCall) kill(ctx context.Context, s *server) error {
 	for {
 		result, err := s.ExecContext(ctx, "KILL HARD USER "+quoteName(c.User.Name))
@@ -207,9 +209,9 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, c.account.quoted(), target.SQLTimestamp(c.User.Expires))
 }
 
-// expiryClause returns the SQL clause that makes a password expire at the time end. The parameter
-// set is the time at which the password was set. The interval is rounded up to whole days, the only
-// unit that the server supports.
+// expiryClause returns the SQL clause that makes a password expire at the `end` time. The `set`
+// argument is when the password was set. The interval is rounded up to whole days, the only unit
+// that the server supports.
 func expiryClause(set, end time.Time) string {
 	const day = 24 * time.Hour
 	days := max(1, (end.Sub(set)+day-1)/day)

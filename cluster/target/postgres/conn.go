@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// transactionLimits bounds the duration of a transaction at the server, so that a paused leader
-// does not hold its lock forever. The server closes its session and rolls back.
+// transactionLimits sets server-side timeouts for a transaction, so that a Hizo node that hangs
+// does not hold its locks forever. The server closes that node's session and rolls the transaction
+// back.
 const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
 // maxMessageBytes limits the size of a message from the server, to bound memory use.
@@ -30,7 +31,7 @@ type server struct {
 	loginTimeout time.Duration // timeout for connecting and logging in
 }
 
-// session is a database connection that lasts for one call of the target.
+// session is a database connection that lasts for one rotation step or lease operation.
 type session struct {
 	conn     *pgconn.PgConn
 	server   server
@@ -42,7 +43,7 @@ type session struct {
 // Sentinel errors that classify failed logins.
 var (
 	errDown          = errors.New("the server does not respond")
-	errAuthenticated = errors.New("the server has accepted the password, and refused the session for another reason")
+	errAuthenticated = errors.New("the server has accepted the password, and rejected the session for another reason")
 	errPooler        = errors.New("a pooler rejects the login")
 )
 
@@ -58,7 +59,8 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
 	c.MaxProtocolMessageBodyLen = maxMessageBytes
-	c.RequireAuth = "scram-sha-256"                      // the server gets no password, and one that accepts any password is refused
+	// never send the password itself, and reject a server that skips authentication
+	c.RequireAuth = "scram-sha-256"
 	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // discard notices, which are untrusted text
 	var exchange exchangeTracker
 	c.BuildFrontend = exchange.begin
@@ -92,11 +94,11 @@ func (e *exchangeTracker) authenticated() bool {
 	return e.responded && e.front.GetAuthType() == pgproto3.AuthTypeOk
 }
 
-// loginError describes a failed login, and names the server setting that caused it. proven is true
-// if the server had already accepted the password.
+// loginError describes a failed login, and names the server setting that caused it. The proven
+// argument is true if the server had already accepted the password.
 func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
-	// A misconfiguration is permanent in the stage and verify steps, where it aborts the attempt.
-	// Other steps retry until it is fixed.
+	// In the stage and verify steps, treat a server misconfiguration as a permanent error, which
+	// aborts the rotation attempt. The other steps retry until the configuration is fixed.
 	var setting error
 	if s.Name == "stage" || s.Name == "verify" {
 		setting = target.ErrPermanent
@@ -108,7 +110,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		case errors.Is(err, errNotScram), strings.Contains(text, "require_auth check failed"):
 			return s.Transient(setting,
 				"%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
-		case errors.Is(err, errNoTLS), strings.Contains(text, "server refused TLS connection"):
+		case errors.Is(err, errNoTLS), strings.Contains(text, "server rejected TLS connection"):
 			return s.Transient(setting,
 				"%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
 		case certificate, ctx.Err() != nil:
@@ -120,11 +122,12 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	}
 	switch code := e.Code; {
 	case code == "28P01":
-		return s.Transient(target.ErrRefused, "%s rejects the login of %s: the password is wrong (SQLSTATE %s)",
+		return s.Transient(target.ErrRejected, "%s rejects the login of %s: the password is wrong (SQLSTATE %s)",
 			at, role, code)
 	case code == "28000" && proven:
 		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
-	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // messages are localized, but the file name is not
+	// match only the file name, because the rest of the message may be translated
+	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"):
 		return s.Transient(setting,
 			"pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
 	case code == "28000":
@@ -163,7 +166,7 @@ func (p *session) close() {
 	_ = p.conn.Close(ctx) // on error, the server still ends the session when the connection drops
 }
 
-// exec runs statements without parameters; several are separated by semicolons.
+// exec runs one or more SQL statements, separated by semicolons. They cannot have parameters.
 func (p *session) exec(ctx context.Context, statements string) error {
 	return p.conn.Exec(ctx, statements).Close()
 }
@@ -237,8 +240,8 @@ func (p *session) terminate(ctx context.Context, which string, arg string) error
 
 const requiredPrivileges = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
 
-// describeError converts err to a target error that contains no text from the server. role names
-// the affected role in the message.
+// describeError converts err to a target error that contains no text from the server. The role
+// argument is the role that the message mentions.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, role string) error {
 	if err == nil {
 		return nil
@@ -246,18 +249,18 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	if _, ours := errors.AsType[*target.Error](err); ours {
 		return err
 	}
-	refused, ok := errors.AsType[*pgconn.PgError](err)
+	rejected, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
 		return s.NetworkError(ctx, a, err)
 	}
-	switch code := refused.Code; code {
+	switch code := rejected.Code; code {
 	case "42501":
 		return s.Permanent("permission denied: the administrator cannot change %s (SQLSTATE %s): %s", role, code,
 			requiredPrivileges)
 	case "42704":
-		return s.Permanent("there is no role %s at %s (SQLSTATE %s)", role, a, code)
+		return s.Permanent("role %s not found at %s (SQLSTATE %s)", role, a, code)
 	case "3D000":
-		return s.Permanent("there is no such database at %s (SQLSTATE %s): set option database", a, code)
+		return s.Permanent("database not found at %s (SQLSTATE %s): set option database", a, code)
 	case "25006":
 		return s.Transient(nil, "%s is read-only (SQLSTATE %s): add the primary to option host", a, code)
 	case "2BP01":
@@ -280,7 +283,8 @@ var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$4096:[A-Za-z0-9+/=]+\$[A-Za-
 // passwordClause returns the SQL clause that sets a role's password to the SCRAM verifier v.
 func passwordClause(v string) string {
 	if !scramText.MatchString(v) {
-		panic("target: not a SCRAM verifier") // the server would log the text, and treat it as a plaintext password
+		// PostgreSQL would treat any other text as a plaintext password, and could log it.
+		panic("target: not a SCRAM verifier")
 	}
 	return fmt.Sprintf("PASSWORD '%s'", v)
 }

@@ -20,11 +20,13 @@ type preflight struct {
 	s     *session  // session on the primary
 	next  string    // the role that gets the new password
 
-	proof, replay time.Duration // durations of the login check and of the standby replay check
-	down          []server      // unreachable servers of option host
+	// how long it took to verify a login, and for the standbys to catch up with the primary
+	proof, replay time.Duration
+	down          []server // the servers in the "host" option that are unreachable
 }
 
-// beginPreflight finds the primary. The caller must close the sessions in the result's found field.
+// beginPreflight connects to the servers and finds the primary. The caller must close the
+// connections by calling found.close on the result.
 func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	staged, err := c.NextValue()
 	if err != nil {
@@ -37,7 +39,7 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	}
 	if v.found = c.find(ctx, c.hosts, true, "hizo check"); len(v.found.primaries) == 0 {
 		v.found.close()
-		if err = v.found.failure(); target.IsRefused(err) && c.Attempt.Admin == nil {
+		if err = v.found.failure(); target.IsRejected(err) && c.Attempt.Admin == nil {
 			return nil, v.staleValueError("with option admin, ")
 		}
 		return nil, err
@@ -116,8 +118,9 @@ func (v *preflight) checkOnePrimary(context.Context) error {
 	return nil
 }
 
-// checkPrivileges checks that the administrator may change the roles, according to the
-// documentation of ALTER ROLE. Any further restrictions of a server show up only in Apply.
+// checkPrivileges checks that the administrator is allowed to change the roles, by the rules in
+// PostgreSQL's documentation of ALTER ROLE. If a server has additional restrictions, they are
+// detected only in Apply.
 func (v *preflight) checkPrivileges(ctx context.Context) error {
 	for _, role := range v.roles() {
 		row, err := v.s.row(ctx,
@@ -132,7 +135,7 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 		case err != nil:
 			return err
 		case row == nil:
-			return v.Permanent("there is no role %s at %s: create it with CREATE ROLE", role, v.s.server)
+			return v.Permanent("role %s not found at %s: create it with CREATE ROLE", role, v.s.server)
 		case row[0] != "t" && role == v.s.user:
 			return v.Permanent("%s is not allowed to change its own password, because it has REPLICATION or the setting role: set option admin", role)
 		case row[0] != "t":
@@ -152,8 +155,8 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 }
 
 // checkHostRules checks that pg_hba.conf on every server admits the role that gets the new
-// password. It only starts a login, because a server applies pg_hba.conf before it asks for the
-// password.
+// password. This needs no password: it starts a login without completing it, and the server applies
+// pg_hba.conf before it asks for the password.
 func (v *preflight) checkHostRules(ctx context.Context) error {
 	for i, err := range v.forEachServer(func(at server) error {
 		if _, err := at.salt(ctx, v.next); err != nil {
@@ -173,19 +176,19 @@ func (v *preflight) checkHostRules(ctx context.Context) error {
 func (v *preflight) checkCurrentValue(ctx context.Context) error {
 	began := time.Now()
 	err := v.verifyEverywhere(ctx, v.Old)
-	if v.proof = time.Since(began); target.IsRefused(err) {
+	if v.proof = time.Since(began); target.IsRejected(err) {
 		return v.staleValueError("")
 	}
 	return err
 }
 
 func (v *preflight) staleValueError(condition string) error {
-	return target.PermanentIfRefused(v.Transient(target.ErrRefused,
+	return target.PermanentIfRejected(v.Transient(target.ErrRejected,
 		"the current value of the secret is not the password of %s (SQLSTATE 28P01): store the right one with `hizo secret put`; or, %sset a new one with `hizo rotation run --reset`", v.Old.Username, condition))
 }
 
-// checkDatabases checks the CONNECT privileges, because Verify accepts a correct password even if
-// the role is not allowed to connect.
+// checkDatabases checks that the new role can connect to every database that the old role can.
+// Verify would not notice a missing CONNECT privilege, because it checks only the password.
 func (v *preflight) checkDatabases(ctx context.Context) error {
 	row, err := v.s.row(ctx,
 		`SELECT datname FROM pg_database, pg_roles a, pg_roles b WHERE a.rolname = $1 AND b.rolname = $2 AND datallowconn AND NOT datistemplate
@@ -197,8 +200,8 @@ func (v *preflight) checkDatabases(ctx context.Context) error {
 	return err
 }
 
-// checkStandbys waits until the standbys have replayed the primary's WAL. With one role, logins
-// fail for as long as that takes.
+// checkStandbys waits until the standbys have replayed the primary's WAL. In single-role mode, this
+// replay time is how long logins at a standby fail after a password change.
 func (v *preflight) checkStandbys(ctx context.Context) error {
 	more := v.find(ctx, v.verifyAt, true, "hizo check")
 	defer more.close()
@@ -209,8 +212,10 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	defer func(began time.Time) { v.replay = time.Since(began) }(time.Now())
 	for _, s := range slices.Concat(v.found.standbys, more.standbys, more.primaries) {
 		if s.pooler && v.s.user == v.next && v.companions == nil {
-			// Without a note in the role's comment, a rollback cannot restore the original salt
-			// (see roleNote).
+			// A connection pooler's auth_file holds the role's SCRAM verifier, so a rollback must
+			// restore exactly that verifier, with its original salt. That salt is normally saved in
+			// the role's SQL comment (see roleNote). But a role that changes its own password is
+			// not allowed to set that comment.
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
@@ -254,7 +259,9 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		v.compareRoles(ctx, &r)
 	}
 	if v.Accounts == nil {
-		if v.proof == 0 { // the secret has no value yet, so time the administrator's login instead
+		// no login was timed, because the secret has no value yet; time the administrator's login
+		// instead
+		if v.proof == 0 {
 			began := time.Now()
 			_ = v.verifyLogin(ctx, v.s.server, target.AdminLogin(a.Admin)) // only the duration is needed
 			v.proof = time.Since(began)
@@ -290,7 +297,7 @@ func (v *preflight) addWarnings(ctx context.Context, r *target.Report) {
 		"servers may log in as " + role +
 			" for replication, and would fail at their next connection: update the password in primary_conninfo, subscriptions and user mappings, for example by a passfile that `hizo agent` writes",
 		role + " may change other roles: if another secret holds its password as an administrator's, that secret stops working",
-		"the primary feeds more standbys or subscribers than the options name: list those that jobs use in option verify_at, or they may refuse a new password for a while",
+		"the primary feeds more standbys or subscribers than the options name: list those that jobs use in option verify_at, or they may reject a new password for a while",
 	} {
 		if row[i] == "t" {
 			r.Add(target.Warning, "%s", text)
@@ -314,8 +321,9 @@ func (v *preflight) namedStandbys(ctx context.Context) int {
 }
 
 // differencesQuery compares the roles $1 and $2 across all databases. It returns no setting values,
-// because they could be secret. A role "acts as" the role in its `role` setting, or else as itself:
-// it has that role's privileges, and that role owns the objects it creates.
+// because they could be secret. The `acts` column is the effective role: the one named in the
+// `role` setting, or else the role itself. The effective role determines the privileges, and owns
+// newly created objects.
 const differencesQuery = `WITH two AS (
 		SELECT r.oid, r.rolconnlimit, coalesce((SELECT g.oid FROM pg_roles g WHERE 'role=' || g.rolname = ANY (r.rolconfig) AND pg_has_role(r.oid, g.oid, 'MEMBER')), r.oid) AS acts
 		FROM pg_roles r WHERE rolname IN ($1, $2)),

@@ -50,7 +50,8 @@ func TestPostgresChecks_Slow(t *testing.T) {
 	db, pg := servertest.StartPostgres(t), postgres.New()
 	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed",
 		"REVOKE ALL ON DATABASE closed FROM PUBLIC")
-	// Since PostgreSQL 16 an administrator is a member of its roles, and so of their groups.
+	// Since PostgreSQL 16, an administrator is a member of the roles that it manages, and so also
+	// of the groups that those roles belong to.
 	db.Exec(t, "CREATE ROLE let_in")
 	db.HostRules(t, "host all +let_in all scram-sha-256", "host all +shut_out all reject",
 		"hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
@@ -77,7 +78,7 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		},
 		{"single", "ALTER ROLE $a CONNECTION LIMIT 0", target.Warning, "CONNECTION LIMIT"},
 		{"single", "ALTER ROLE $a REPLICATION; ALTER ROLE $r SUPERUSER", target.Warning, "primary_conninfo"},
-		{"alternating", "DROP ROLE $b", target.Failed, "there is no role $b"},
+		{"alternating", "DROP ROLE $b", target.Failed, "role $b not found"},
 		{"alternating", "ALTER ROLE $b NOLOGIN", target.Failed, "$b has NOLOGIN"},
 		{"alternating", "ALTER ROLE $b CONNECTION LIMIT 0", target.Failed, "$b has CONNECTION LIMIT 0"},
 		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Failed, "$b lacks the CONNECT privilege"},
@@ -104,8 +105,8 @@ func TestPostgresChecks_Slow(t *testing.T) {
 				err != nil && !strings.Contains(err.Error(), named(c.text)) {
 				t.Errorf("stage: %v", err)
 			}
-			if errors.Is(err, target.ErrRefused) != strings.Contains(c.statements, "PASSWORD") {
-				t.Errorf("only a wrong password counts as refused: %v", err)
+			if errors.Is(err, target.ErrRejected) != strings.Contains(c.statements, "PASSWORD") {
+				t.Errorf("only a wrong password counts as rejected: %v", err)
 			}
 			dryRunner, ok := pg.(target.DryRunner)
 			if !ok {
@@ -195,12 +196,12 @@ func TestPostgresChecks_Slow(t *testing.T) {
 func TestPostgresTakesTurnsByDefault(t *testing.T) {
 	for _, c := range []struct{ admin, mode, roles, want string }{
 		{"ml/admin", "", "a,b", "alternating"}, {"ml/admin", "single", "", "single"}, {"", "", "", ""},
-		{"ml/admin", "", "", "refused"},
+		{"ml/admin", "", "", "rejected"},
 	} {
 		got, err := postgres.New().(target.Completer).Complete(map[string]string{
 			"admin": c.admin, "mode": c.mode, "roles": c.roles,
 		}, nil)
-		if (err != nil) != (c.want == "refused") || err == nil && got["mode"] != c.want {
+		if (err != nil) != (c.want == "rejected") || err == nil && got["mode"] != c.want {
 			t.Errorf("%+v: %v, %v", c, got, err)
 		}
 	}
@@ -222,7 +223,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 		}
 		return u
 	}
-	refuses := func(want string) {
+	rejects := func(want string) {
 		t.Helper()
 		if _, err := postgres.New().Stage(t.Context(), a); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("stage: %v, want %q", err, want)
@@ -242,7 +243,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 		t.Errorf("the session at the standby outlives the lease: %v", err)
 	}
 	a.Config["host"], _, _ = strings.Cut(list, ",")
-	refuses("is a read-only standby")
+	rejects("is a read-only standby")
 
 	respondWith := func(want int) {
 		t.Helper()
@@ -255,7 +256,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	standby.Exec(t, "SELECT pg_wal_replay_pause()")
 	db.Exec(t, "CREATE TABLE later ()")
 	a.Config["host"] = list
-	refuses("the replay at the standby")
+	rejects("the replay at the standby")
 	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartial) ||
 		db.Login("lagging", "first") == nil {
 		t.Errorf("a standby that lags would keep other leases from ending at the primary: %v", err)
@@ -285,7 +286,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	if err := users.Drop(t.Context(), lost); err != nil || db.Login("lost", "first") == nil {
 		t.Errorf("the user is still where it was made: %v", err)
 	}
-	refuses("both take writes")
+	rejects("both take writes")
 }
 
 func TestPostgresWayBackAfterAChangeOfMode(t *testing.T) {

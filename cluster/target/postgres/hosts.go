@@ -16,7 +16,7 @@ import (
 const defaultPort = 5432
 
 // readServers reads an option that lists servers. With several servers the login timeout is
-// shorter, because one call may hit a dead server several times.
+// shorter, because one rotation step may wait for an unreachable server several times.
 func readServers(o *target.Options, name string, like target.Address) []server {
 	list, database, timeout := o.Addresses(name, like), o.Text("database", "postgres"), 10*time.Second
 	if len(list) > 1 {
@@ -37,8 +37,9 @@ type discovery struct {
 	errs                []error // errors from the servers that could not be connected to
 }
 
-// discover connects to servers in their order, and asks each whether it takes writes, as libpq does
-// for target_session_attrs=read-write. It stops at the first primary unless all is set.
+// discover connects to the servers in order, and asks each whether it accepts writes, as libpq does
+// for target_session_attrs=read-write. It stops at the first primary unless the `all` argument is
+// true.
 func discover(
 	ctx context.Context, s target.Step, servers []server, all bool,
 	connect func(context.Context, server) (*session, error),
@@ -79,7 +80,8 @@ func (p *session) identify(ctx context.Context) error {
 	row, err := p.row(ctx,
 		`SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
 	if row != nil {
-		// A connection pooler is recognized by the fake process ID that it announces at login.
+		// Detect a connection pooler: the process ID that it announces at login is fake, and so
+		// differs from pg_backend_pid().
 		p.identity = identity{
 			row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3],
 		}
@@ -103,8 +105,8 @@ func (f discovery) firstPrimary() (*session, error) {
 	return f.primaries[0], nil
 }
 
-// failure explains why no primary was found. It prefers an error that a server returned over an
-// unreachable server.
+// failure returns an error that explains why no primary was found. If there are several errors, it
+// prefers one from a server that responded.
 func (f discovery) failure() error {
 	if len(f.errs) > 0 {
 		return f.errs[max(0, slices.IndexFunc(f.errs, func(err error) bool { return !errors.Is(err, errDown) }))]
@@ -119,10 +121,11 @@ func (f discovery) failure() error {
 	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
 }
 
-// CountReachable starts a login at each server, because a server that is still starting up already
-// accepts TCP connections.
+// CountReachable returns the number of servers that respond to the start of a login. Opening a TCP
+// connection would prove too little, because a server accepts connections while it is still
+// starting up.
 func (rotator) CountReachable(ctx context.Context, config map[string]string) int {
-	c, _ := readOptions(config) // invalid options are reported by Fence
+	c, _ := readOptions(config) // ignore invalid options here; the Fence step reports them
 	var n atomic.Int32
 	var all sync.WaitGroup
 	for _, at := range c.hosts {
@@ -149,7 +152,8 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 var errBehind = errors.New("behind the primary")
 
 // retryWhileBehind retries f while it returns errBehind, for about 1.3 s in total. That is enough
-// for a healthy standby. Otherwise the leader commits the error and retries later.
+// for a healthy standby to catch up. After that it returns the error, and the whole step is retried
+// later.
 func retryWhileBehind(ctx context.Context, f func() error) error {
 	for wait := 10 * time.Millisecond; ; wait *= 2 {
 		err := f()
@@ -164,12 +168,12 @@ func retryWhileBehind(ctx context.Context, f func() error) error {
 	}
 }
 
-// servers returns the servers of option host, and then those of option verify_at.
+// servers returns the servers of the "host" option, followed by those of "verify_at".
 func (c *call) servers() []server { return slices.Concat(c.hosts, c.verifyAt) }
 
-// canSkip reports whether an error from servers()[i] can be ignored. A server of option host is
-// allowed to be down, because otherwise no rotation would finish after a failover. It replays the
-// change when it returns as a standby.
+// canSkip reports whether an error from servers()[i] can be ignored. A server in the "host" option
+// is allowed to be down, because otherwise no rotation would finish after a failover. That server
+// replays the change when it returns as a standby.
 func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && errors.Is(err, errDown) }
 
 // forEachServer calls f for all servers at the same time, and returns the results in the order of
@@ -188,8 +192,9 @@ func (c *call) forEachServer(f func(server) error) []error {
 // verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
 // privilege closes the session afterwards.
 func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
-	// Do not use the attempt's session name, which would mark this session for termination. It
-	// changes nothing, and the administrator might lack the privilege to terminate it.
+	// Do not use the attempt's session name, because openExclusive terminates all sessions with
+	// that name. This session changes nothing, and the administrator might lack the privilege to
+	// terminate it.
 	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -199,11 +204,11 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	defer s.close()
 	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
 	defer cancel()
-	// a connection pooler logs in to the server only when it gets a query
+	// Send a query, because a connection pooler logs in to the real server only when it gets one.
 	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username)
 }
 
-// verifyEverywhere checks a password at all servers. It returns ErrRefused only if the primary
+// verifyEverywhere checks a password at all servers. It returns ErrRejected only if the primary
 // rejects the password, because a standby may lag.
 func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 	primary := sync.OnceValues(func() (int, error) {
@@ -212,28 +217,29 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 		}
 		s, err := c.primary(ctx, "hizo verify")
 		switch admin := target.AdminLogin(c.Attempt.Admin); {
-		case target.IsRefused(err) && admin.IsSet() && admin.Username != l.Username: // the administrator's login was rejected, not l
+		// the rejected password is the administrator's, not the one being verified
+		case target.IsRejected(err) && admin.IsSet() && admin.Username != l.Username:
 			return 0, c.Transient(nil,
-				"the primary can't be found, because the password of the administrator %s is refused", admin.Username)
+				"the primary can't be found, because the password of the administrator %s is rejected", admin.Username)
 		case err != nil:
-			return 0, target.PermanentIfRefused(err)
+			return 0, target.PermanentIfRejected(err)
 		}
 		s.close()
 		return slices.Index(c.hosts, s.server), nil
 	})
 	return retryWhileBehind(ctx, func() error {
 		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
-		if slices.ContainsFunc(errs, target.IsRefused) {
+		if slices.ContainsFunc(errs, target.IsRejected) {
 			if i, err := primary(); err != nil {
 				return err
 			} else if errs[i] != nil {
-				return target.PermanentIfRefused(errs[i])
+				return target.PermanentIfRejected(errs[i])
 			}
 		}
 		for i, err := range errs {
 			switch {
 			case err == nil, c.canSkip(i, err) && slices.Contains(errs[:len(c.hosts)], nil):
-			case target.IsRefused(err):
+			case target.IsRejected(err):
 				return c.Transient(errBehind,
 					"%s does not accept the password of %s yet, and the primary does: its replay is behind, or it follows no primary", c.servers()[i], l.Username)
 			case errors.Is(err, errPooler):
@@ -246,8 +252,8 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 	})
 }
 
-// awaitRefusal waits until no server accepts a password any more.
-func (c *call) awaitRefusal(ctx context.Context, l target.Login) error {
+// awaitRejection waits until no server accepts a password any more.
+func (c *call) awaitRejection(ctx context.Context, l target.Login) error {
 	if len(c.servers()) == 1 {
 		return nil
 	}

@@ -16,21 +16,21 @@ import (
 
 // roleNote records which rotation attempt last changed a role, and in which state it left the role.
 //
-// The password's salt encodes this (scram.go), but pg_hba.conf may keep a node from reading the
-// salt. So an administrator also writes a line to the role's comment, in the transaction that sets
-// the password:
+// The same information is encoded in the password's salt (scram.go), but pg_hba.conf may keep a
+// node from reading the salt. So if Hizo is logged in as an administrator, it also writes this line
+// to the role's comment, in the transaction that sets the password:
 //
 //	hizo: attempt=ID mark=a|u|r back=SALT by=OID/HASH
 //
-// ID and SALT are hexadecimal. OID identifies the administrator, and HASH the name of its secret
-// (secretTag). Every role can read comments, but the line contains nothing that the server does not
-// already show to anyone who starts a login.
+// ID and SALT are hexadecimal. OID is the administrator role's object ID, and HASH identifies the
+// secret that holds the administrator's credentials (see secretTag). Every role can read comments,
+// but the line contains nothing that the server does not already show to anyone who starts a login.
 type roleNote struct {
 	id   [saltIDLen]byte
 	mark mark
-	// restoreSalt is the salt to use when the old password is restored. It is the salt from before
-	// the attempt, because a pooler with a copy of the verifier can log in at the server only while
-	// both verifiers are identical.
+	// restoreSalt is the salt that the old password had before the attempt. A rollback reuses it,
+	// so that the restored SCRAM verifier is identical to the original. A connection pooler with a
+	// copy of the verifier could not log in to the server otherwise.
 	restoreSalt []byte
 }
 
@@ -45,7 +45,8 @@ func (n roleNote) compareAttempt(attempt [16]byte) int {
 	return bytes.Compare(n.id[:], attempt[:saltIDLen])
 }
 
-// secretTag returns the hash that identifies the secret VAULT/PATH at a server.
+// secretTag returns a short hash of the cluster ID and the secret's name (VAULT/PATH). It
+// identifies the secret in a role's SQL comment.
 func (c *call) secretTag(name string) string {
 	sum := sha256.Sum256(append(c.Attempt.Cluster[:], name...))
 	return hex.EncodeToString(sum[:6])
@@ -55,7 +56,7 @@ func (c *call) secretTag(name string) string {
 type roleState struct {
 	roleNote
 	salt     []byte // salt of the current password; nil if unknown
-	comment  string // the role's comment, with the note removed
+	comment  string // the role's SQL comment, without the line that Hizo writes (see roleNote)
 	adminOID string
 }
 
@@ -66,7 +67,7 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	if err != nil {
 		return r, err
 	} else if row == nil {
-		return r, p.Transient(errors.Join(target.ErrPermanent, errNoRole), "there is no role %s at %s", name, p.server)
+		return r, p.Transient(errors.Join(target.ErrPermanent, errNoRole), "role %s not found at %s", name, p.server)
 	}
 	r.comment, r.adminOID = noteLine.ReplaceAllString(row[0], ""), row[2]
 	if m := noteLine.FindStringSubmatch(row[0]); m != nil {
@@ -75,7 +76,7 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 		r.mark = mark(m[2][0])
 	}
 	if row[1] == "t" || p.pooler {
-		return r, nil // the salt shown at login might not be the stored one
+		return r, nil // do not read the salt: a login attempt might show a fake one here
 	}
 	r.salt, err = p.server.salt(ctx, name)
 	if p.user != name && (errors.Is(err, errNotScram) || sqlState(err) != "") {
@@ -86,19 +87,22 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	switch id, m := readSalt(r.salt); {
 	case id == r.id && m == r.mark:
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
-		r.roleNote = roleNote{id: id, mark: m} // the role has set its own password, or its comment was replaced
+		// the salt is more up to date than the comment: the role set its own password, or its
+		// comment was replaced
+		r.roleNote = roleNote{id: id, mark: m}
 	case r.mark == markApplied:
-		r.roleNote = roleNote{} // the password that the attempt set was replaced manually
+		r.roleNote = roleNote{} // the comment is stale: the password that Hizo set was later changed manually
 	}
 	return r, nil
 }
 
-var errNoRole = errors.New("there is no such role")
+var errNoRole = errors.New("role not found")
 
-// setting describes a change to a role's password and note. The zero setting changes nothing.
+// setting describes a change to a role's password and to its roleNote. The zero value changes
+// nothing.
 type setting struct {
 	mark        mark
-	password    secret.Bytes // new password; if empty, only the note changes
+	password    secret.Bytes // new password; if empty, only the roleNote changes
 	restoreSalt []byte       // see roleNote.restoreSalt
 }
 
@@ -110,8 +114,9 @@ func (s setting) salt(attempt [16]byte) []byte {
 	return markedSalt(attempt, s.mark)
 }
 
-// change sets a role's password and note in one transaction, and returns the resulting note. If the
-// server reports a missing privilege, the error wraps ErrUnchanged.
+// change sets a role's password and roleNote in one transaction, and returns the resulting note.
+// The `decide` callback chooses the change from the role's current state. If the server reports a
+// missing privilege, the error wraps ErrUnchanged.
 func (c *call) change(
 	ctx context.Context, s *session, role string, decide func(roleState) (setting, error),
 ) (note roleNote, err error) {
@@ -129,7 +134,9 @@ func (c *call) change(
 			return err
 		}
 		if s.user == role {
-			next.restoreSalt = nil // a role cannot set its own comment, so the note is stored only in the salt
+			// A role is not allowed to set its own SQL comment, so there is nowhere to store the
+			// old salt.
+			next.restoreSalt = nil
 		}
 		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, next.restoreSalt}
 		var statements string
@@ -155,8 +162,8 @@ func (c *call) change(
 	return note, err
 }
 
-// quoteText quotes a string literal. The session's client_encoding is UTF8, in which no multibyte
-// character contains a quote byte.
+// quoteText quotes an SQL string literal. Escaping byte by byte is safe, because the session's
+// client_encoding is UTF8, in which no multibyte character contains a quote byte.
 func quoteText(text string) string {
 	return `E'` + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(text) + `'`
 }

@@ -23,24 +23,27 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// A companion is a sidecar of PgBouncer that keeps the verifiers in its auth_file in sync with the
-// server. The "postgresql" target sends it one signed request (target.SignRequest) after each
-// change of a role. This file has both the client and the server.
+// A companion is a sidecar process of PgBouncer. It keeps the password hashes (SCRAM verifiers) in
+// PgBouncer's auth_file in sync with PostgreSQL. After each password change, Hizo sends it a signed
+// HTTP request (target.SignRequest). This file has both the client and the server.
 
 const (
 	companionPort     = 6433
 	companionPath     = "/hizo/pgbouncer/1"
-	companionKeyField = "pgbouncer_key" // of the administrator's secret
+	companionKeyField = "pgbouncer_key" // field of the administrator's secret that holds the signing key
 
-	// CompanionKeySize is the minimum length in bytes of a companion's key.
+	// CompanionKeySize is the minimum length in bytes of the key that signs requests to a
+	// Companion.
 	CompanionKeySize = 16
 )
 
 // companionRequest is the body of a request to the PgBouncer sidecar (see Companion).
 type companionRequest struct {
 	Role     string `json:"role"`
-	Verifier string `json:"verifier"` // empty: change nothing, and say whether a change would be accepted
-	Change   string `json:"change"`   // the attempt's id in hexadecimal, and its mark; later changes of a role sort later
+	Verifier string `json:"verifier"` // the role's new SCRAM verifier; if empty, the request is a dry run
+	// Change identifies the change: the rotation attempt's ID in hex, followed by a letter for its
+	// state (see the mark type). Later changes sort after earlier ones.
+	Change string `json:"change"`
 }
 
 // publish sends a role's SCRAM verifier to all PgBouncer sidecars, even if some of them fail.
@@ -84,13 +87,14 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 		return err
 	}
 	r.Header.Set("Content-Type", "application/json")
-	// sign only the path: a companion does not know its external address
+	// Sign before the host is added to the URL, because the sidecar does not know its own external
+	// address.
 	target.SignRequest(r, body, key, "hizo", time.Now())
 	r.URL.Scheme, r.URL.Host = "https", at.String()
 	if at.TLS == nil {
 		r.URL.Scheme = "http"
 	}
-	// A bare transport uses no proxy and follows no redirection.
+	// Use a Transport without an http.Client, so that no proxy is used and no redirect is followed.
 	response, err := (&http.Transport{
 		TLSClientConfig: at.TLS, DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10,
 	}).RoundTrip(r)
@@ -111,19 +115,20 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 		at, response.StatusCode)
 }
 
-// Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names
-// no file, and can only set the SCRAM verifier of one of Roles. A crash leaves the old file or the
-// new one.
+// Companion is the http.Handler of `hizod pgbouncer`, a sidecar that updates PgBouncer's auth_file.
+// It runs as PgBouncer's user. A request cannot choose the file, and can only set the SCRAM
+// verifier of a role listed in Roles. A crash leaves either the old file or the new one.
 //
-// PgBouncer ignores anything after the second field of a line. The companion records the change
-// there, and ignores requests for earlier changes:
+// PgBouncer ignores anything after the second field of a line. The companion stores the ID of the
+// last change there, so that it can ignore delayed requests for earlier changes:
 //
 //	"train_a" "SCRAM-SHA-256$4096:…" hizo=CHANGE
 type Companion struct {
 	AuthFile, PIDFile string // PgBouncer's auth_file and pidfile
 	Roles             []string
-	Key               secret.Bytes                 // key that signs requests, at least CompanionKeySize bytes
-	Report            func(role string, err error) // called for each change, and for each file error
+	Key               secret.Bytes // key that signs requests, at least CompanionKeySize bytes
+	// called after each update of AuthFile, with the error if the update failed
+	Report func(role string, err error)
 
 	mu sync.Mutex // held while AuthFile is read and replaced
 }

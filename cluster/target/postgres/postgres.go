@@ -1,15 +1,16 @@
-// Package postgres changes the password of a PostgreSQL role, at the primary among the servers of
-// option host (hosts.go).
+// Package postgres changes the password of a PostgreSQL role. It makes the change at the primary,
+// which it finds among the servers in the "host" option (hosts.go).
 //
 //	mode=alternating   two roles with the same privileges alternate; Retire revokes the old role's password
 //	mode=single        one role; setting the new password invalidates the old one
 //
-// The administrator changes the password. Without an administrator, the role changes its own.
+// Hizo logs in as an administrator to change the password. If no administrator is configured, it
+// logs in as the role itself.
 //
-// A note on the role identifies the attempt that set the password (note.go). Each change is one
-// transaction under a lock: it reads the note, decides, and sets both password and note. So changes
-// are atomic and idempotent. A late call from a paused leader finds a newer attempt's note, and
-// fails.
+// Each role carries a note that identifies the rotation attempt that set its password (note.go). A
+// change is one transaction under a lock: it reads the note, decides what to do, and sets both the
+// password and the note. So changes are atomic and idempotent. A delayed call from a former Raft
+// leader finds a newer attempt's note, and fails.
 //
 // NewUsers creates and drops accounts for leases.
 package postgres
@@ -34,8 +35,9 @@ func New() target.Target { return rotator{} }
 // call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
-	hosts      []server         // servers in the "host" option, one of which is the primary
-	verifyAt   []server         // standbys and poolers, all of which must be reachable
+	hosts []server // servers in the "host" option, one of which is the primary
+	// standbys and connection poolers in the "verify_at" option; all must be reachable
+	verifyAt   []server
 	companions []target.Address // sidecars that update PgBouncer's auth_file (pgbouncer.go)
 	disconnect bool             // terminate the old role's sessions when it is retired
 }
@@ -64,8 +66,9 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
-// Complete defaults to two alternating roles if there is an administrator. It does not guess the
-// second role's name, because an unrelated role with that name would lose its password.
+// Complete fills in default options. If an administrator is configured, the default mode is two
+// alternating roles, and the user must name both. A guessed name could match an unrelated role,
+// which would then lose its password.
 func (rotator) Complete(config map[string]string, _ target.Value) (map[string]string, error) {
 	if config["mode"] != "" || config[target.OptionAdmin] == "" {
 		return config, nil
@@ -128,11 +131,13 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	case note.compareAttempt(a.ID) > 0:
 		return c.Permanent("a later attempt has set the password of %s", c.New.Username)
 	case note.mark != markApplied:
-		return c.Permanent("this attempt has been given up")
+		return c.Permanent("this attempt has been abandoned")
 	}
 	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password})
 	if c.Accounts == nil {
-		return markError(err, target.ErrPermanent) // logins are already failing, so do not wait for a PgBouncer sidecar
+		// PgBouncer may still have the old password, which no longer works in single-role mode.
+		// Make any error permanent, so that the rollback starts at once.
+		return markError(err, target.ErrPermanent)
 	}
 	return err
 }
@@ -155,8 +160,8 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 	return c.verifyEverywhere(ctx, c.New)
 }
 
-// Retire sets a random password for the old role. With one role, Apply has already replaced the old
-// password.
+// Retire revokes the old password by giving the old role a random one. In single-role mode it does
+// nothing, because Apply has already replaced the old password.
 func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "retire")
 	if err != nil {
@@ -173,7 +178,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	end := setting{mark: markRetired, password: target.NewPassword(target.PasswordLength)}
 	note, err := c.change(ctx, s, c.Old.Username, func(r roleState) (setting, error) {
 		if r.compareAttempt(a.ID) >= 0 {
-			return setting{}, nil // already done, or a later attempt is using the role again
+			// this attempt has already retired the role, or a later attempt is using it again
+			return setting{}, nil
 		}
 		return end, nil
 	})
@@ -183,7 +189,7 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	if err := c.publish(ctx, c.Old.Username, end); err != nil {
 		return err
 	}
-	if err := c.awaitRefusal(ctx, c.Old); err != nil || !c.disconnect {
+	if err := c.awaitRejection(ctx, c.Old); err != nil || !c.disconnect {
 		return err
 	}
 	found := c.find(ctx, c.servers(), true, c.SessionName())
@@ -196,16 +202,17 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return nil
 }
 
-// Fence terminates the attempt's sessions and rolls back its change. With one role it restores the
-// old password; with two it sets a random password for the new role. The note then marks the
-// attempt as given up, which blocks its late calls. That is why Fence changes the role even if the
-// attempt had not changed anything yet.
+// Fence terminates the attempt's sessions and rolls back its change. With one role, it restores the
+// old password. With two roles, it gives the new role a random password. Fence also marks the
+// attempt as abandoned in the role's note, even if there was nothing to roll back. That mark makes
+// a delayed Apply of the same attempt fail.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
 		return err
 	}
-	// A former primary may be running again next to the one that was changed.
+	// Roll back at every primary. After a failover, the former primary may be running again
+	// alongside the new one.
 	found := c.find(ctx, c.hosts, true, "hizo fence "+hex.EncodeToString(a.ID[:]))
 	defer found.close()
 	if len(found.primaries) == 0 {
@@ -235,28 +242,30 @@ func (c *call) undo(ctx context.Context, s *session) error {
 			return setting{}, nil
 		case age == 0:
 			return setting{markUndone, c.Old.Password, r.restoreSalt}, nil
-		case r.salt != nil && target.IsRefused(c.verifyLogin(ctx, s.server, c.Old)):
+		case r.salt != nil && target.IsRejected(c.verifyLogin(ctx, s.server, c.Old)):
 			return setting{mark: markUndone}, nil // the password was changed manually, so keep it
 		}
 		return setting{markUndone, c.Old.Password, r.salt}, nil
 	})
 	switch {
 	case errors.Is(err, target.ErrUnchanged), errors.Is(err, errNoRole):
-		return nil // there is nothing to roll back, and a late Apply would fail the same way
+		return nil // the role is missing or Hizo cannot change it, so Apply changed nothing and never can
 	case err != nil, note.compareAttempt(c.Attempt.ID) != 0, note.mark != markUndone, c.companions == nil:
 		return err
-	case c.Accounts == nil && (!c.Old.IsSet() || target.IsRefused(c.verifyLogin(ctx, s.server, c.Old))):
-		return nil // PgBouncer must not accept a password that was replaced by hand
+	case c.Accounts == nil && (!c.Old.IsSet() || target.IsRejected(c.verifyLogin(ctx, s.server, c.Old))):
+		return nil // the old password is no longer valid, so do not send it to PgBouncer
 	}
 	undo.restoreSalt = note.restoreSalt
 	return c.publish(ctx, c.New.Username, undo)
 }
 
-// logins returns the logins that may change the password, in the order in which to try them.
+// logins returns the credentials with which Hizo can log in to change the password, in the order in
+// which to try them.
 func (c *call) logins() ([]target.Login, error) {
 	switch admin := target.AdminLogin(c.Attempt.Admin); {
 	case admin.IsSet() && admin.Username == c.New.Username:
-		return []target.Login{admin, c.New}, nil // the administrator's own password is rotated
+		// the administrator's own password is being rotated, so it may already be the new one
+		return []target.Login{admin, c.New}, nil
 	case admin.IsSet():
 		return []target.Login{admin}, nil
 	case len(c.Attempt.Admin) > 0:
@@ -266,18 +275,18 @@ func (c *call) logins() ([]target.Login, error) {
 	}
 	logins := slices.DeleteFunc([]target.Login{c.Old, c.New}, func(l target.Login) bool { return !l.IsSet() })
 	if len(logins) == 0 {
-		return nil, c.Permanent("there is no login that may change the password: write the current password into the secret, or set option admin")
+		return nil, c.Permanent("no login is allowed to change the password: write the current password into the secret, or set option admin")
 	}
 	return logins, nil
 }
 
-// find calls discover as the administrator. Without one, it logs in as the role, with whichever
-// password is currently valid.
+// find calls discover, logging in as the administrator. If there is no administrator, it logs in as
+// the role itself, with whichever password is currently valid.
 func (c *call) find(ctx context.Context, servers []server, all bool, name string) discovery {
 	return discover(ctx, c.Step, servers, all, func(ctx context.Context, at server) (s *session, err error) {
 		logins, err := c.logins()
 		for _, l := range logins {
-			if s, err = openSession(ctx, c.Step, at, l, name); !target.IsRefused(err) {
+			if s, err = openSession(ctx, c.Step, at, l, name); !target.IsRejected(err) {
 				break
 			}
 		}
@@ -289,8 +298,8 @@ func (c *call) primary(ctx context.Context, name string) (*session, error) {
 	return c.find(ctx, c.hosts, false, name).firstPrimary()
 }
 
-// openExclusive logs in to the primary, and terminates the attempt's other sessions. Those sessions
-// were left by a stopped leader, and may still hold the role's lock.
+// openExclusive logs in to the primary, and terminates the rotation attempt's other sessions. A
+// former Raft leader left those sessions behind, and they may still hold the lock on the role.
 func (c *call) openExclusive(ctx context.Context) (*session, error) {
 	s, err := c.primary(ctx, c.SessionName())
 	if err != nil {

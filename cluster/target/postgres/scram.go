@@ -25,37 +25,37 @@ import (
 // of a password. So the server's log contains neither the password nor anything that is enough to
 // log in.
 //
-// Hizo chooses the verifier's salt, and the server shows the salt to anyone who starts a login. So
-// the salt also encodes which attempt set the password. It is the only metadata that needs no
-// privilege to write and that changes atomically with the password. An administrator keeps a second
-// note (note.go).
+// Hizo chooses the verifier's salt, and the server shows the salt to anyone who starts a login.
+// Hizo uses this to encode in the salt which attempt set the password. The salt is the only
+// metadata that needs no privilege to write and that changes atomically with the password. With an
+// administrator's login, Hizo also stores this information in the role's comment (note.go).
 //
 //	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
 
-// scramIterations is PostgreSQL's own default. It is enough because generated passwords have 190
-// bits.
+// scramIterations is the PBKDF2 iteration count, and equals PostgreSQL's default. It is enough
+// because generated passwords have 190 bits of entropy.
 const scramIterations = 4096
 
 // mark is the state in which a rotation attempt left a password. It is encoded in the salt.
 type mark byte
 
 const (
-	markNone    mark = 0   // no attempt set the password
-	markApplied mark = 'a' // it is the attempt's new value
-	markUndone  mark = 'u' // the attempt was given up, and this is the password from before it, or a random one
+	markNone    mark = 0   // the password was not set by a rotation
+	markApplied mark = 'a' // the password is the attempt's new value
+	markUndone  mark = 'u' // the attempt was rolled back; the password is the previous one, or a random one
 	markRetired mark = 'r' // the role was retired, and has a random password
 )
 
 const saltIDLen = 12
 
-// markedSalt returns the salt for a password that an attempt sets.
+// markedSalt returns a SCRAM salt that encodes a rotation attempt's ID and the given mark.
 func markedSalt(id [16]byte, m mark) []byte {
 	salt := append(bytes.Clone(id[:saltIDLen]), byte(m))
 	sum := sha256.Sum256(append([]byte("hizo/scram-salt/1"), salt...))
 	return append(salt, sum[:3]...)
 }
 
-// readSalt is the reverse of markedSalt. It returns markNone for any other salt.
+// readSalt decodes a salt that markedSalt created. It returns markNone for any other salt.
 func readSalt(salt []byte) (id [saltIDLen]byte, m mark) {
 	if len(salt) != 16 {
 		return id, markNone
@@ -105,13 +105,13 @@ func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = conn.Close() }() // the login is abandoned halfway
+	defer func() { _ = conn.Close() }()
 	return saltOf(ctx, conn, s.TLS, role, s.database)
 }
 
 // saltOf returns the salt of a role's password. It starts a login, and stops once the server has
-// sent the salt. For a role without a password, the server invents a salt. An MD5 password has
-// none. If the server rejects the login, the error is a *pgconn.PgError.
+// sent the salt. For a role without a password, the server returns a fake salt. A role with an MD5
+// password has no salt. If the server rejects the login, the error is a *pgconn.PgError.
 func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // closing conn unblocks the reads and writes below
 	defer stop()
@@ -144,8 +144,8 @@ func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, databa
 	}
 	if m, err := front.Receive(); err != nil {
 		return nil, err
-	} else if refusal, ok := m.(*pgproto3.ErrorResponse); ok {
-		return nil, pgconn.ErrorResponseToPgError(refusal)
+	} else if rejection, ok := m.(*pgproto3.ErrorResponse); ok {
+		return nil, pgconn.ErrorResponseToPgError(rejection)
 	} else if _, ok := m.(*pgproto3.AuthenticationMD5Password); ok {
 		return nil, nil
 	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok ||

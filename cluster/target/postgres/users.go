@@ -12,17 +12,17 @@ import (
 
 // users manages PostgreSQL roles for leases.
 //
-// Create creates the role and runs the statements of option creation in one transaction, so the
-// role exists with all its privileges or not at all. With VALID UNTIL, the server rejects new
-// logins after the lease expires, even if the cluster is down.
+// Create creates the role and runs the statements of the "creation" option in one transaction, so
+// the role exists with all its privileges or not at all. The role has a VALID UNTIL time, so the
+// server rejects new logins after the lease expires, even if the Hizo cluster is down.
 //
-// Drop begins with NOLOGIN, so logins fail even if it is interrupted. It then terminates the role's
-// sessions. In every database of option databases, it reassigns the role's objects to the
-// administrator (or to option owner) and revokes the role's privileges. Option revocation replaces
-// this last part.
+// Drop first sets NOLOGIN, so logins fail even if Drop is interrupted. It then terminates the
+// role's sessions. Finally, in every database listed in the "databases" option, it revokes the
+// role's privileges and reassigns the role's objects to the administrator (or to the role named in
+// the "owner" option). If the "revocation" option is set, its statements replace this final step.
 type users struct{}
 
-// NewUsers returns the manager of lease users of kind "postgresql".
+// NewUsers returns the target.Users implementation that manages PostgreSQL roles for leases.
 func NewUsers() target.Users { return users{} }
 
 // userCall is the state of one call that creates, renews or drops the database user of a lease.
@@ -63,7 +63,8 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err != nil {
 		return nil, nil, err
 	}
-	// Other sessions for this user were left by a stopped leader, and may hold the lock.
+	// Terminate any other session with this call's session name. A former Raft leader left it
+	// behind, and it may still hold the lock on the role.
 	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
 		s.close()
 		return nil, nil, err
@@ -85,7 +86,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	rand.Read(salt)
 	v, err := verifier(u.Password, salt)
 	if err != nil {
-		return c.Permanent("the password does not make a SCRAM verifier")
+		return c.Permanent("cannot derive a SCRAM verifier from the password")
 	}
 	return s.withRoleLock(ctx, u.Name, func() error {
 		exists, open, err := s.role(ctx, u.Name)
@@ -98,7 +99,9 @@ func (users) Create(ctx context.Context, u target.User) error {
 		}
 		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+
 			validUntil(u)); err != nil || open || c.creation == "" {
-			return err // if the role could already log in, an earlier call granted its privileges
+			// skip the "creation" statements if the role could already log in: an earlier call ran
+			// them
+			return err
 		}
 		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
 	})
@@ -144,8 +147,8 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	return target.Annotate(err, mark, "")
 }
 
-// finishDrop terminates the role's sessions at the standbys, and drops it at the primaries that
-// have it.
+// finishDrop terminates the role's sessions on the standbys, and then drops the role. The `holders`
+// argument lists the primaries on which the role exists.
 func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*session) (err error) {
 	for _, s := range found.standbys {
 		err = cmp.Or(err, c.disableRoleAtStandby(ctx, s))
@@ -154,9 +157,10 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 		return err
 	}
 	for _, err := range found.errs {
-		// Ignore only servers that are down, and only if the role was found elsewhere. A running
-		// server may have sessions of the role, and a server that is down may have created the role
-		// just before a failover.
+		// Some servers could not be checked. Ignore such a server only if it is down and the role
+		// was found on another server. A server that is running may still have sessions of the
+		// role. If the role was found nowhere, the server that is down may have created it just
+		// before a failover.
 		if !errors.Is(err, errDown) || holders == nil {
 			return err
 		}
@@ -178,8 +182,8 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 		if exists, _, err = s.role(ctx, c.User.Name); err != nil || !exists {
 			return err
 		}
-		// Without this membership, only a superuser could terminate the role's sessions and
-		// reassign its objects.
+		// The GRANT makes the administrator a member of the role. Without that membership, only a
+		// superuser could terminate the role's sessions and reassign its objects.
 		return s.exec(ctx, c.fill(`ALTER ROLE {{name}} NOLOGIN; GRANT {{name}} TO CURRENT_USER`))
 	})
 	if err != nil || !exists {
@@ -188,8 +192,9 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 	return true, s.terminate(ctx, `usename = $1`, c.User.Name)
 }
 
-// disableRoleAtStandby waits until a standby has replayed disableRole, and terminates the role's
-// sessions there, which would otherwise outlive the role.
+// disableRoleAtStandby waits until the NOLOGIN set by disableRole has replicated to a standby. It
+// then terminates the role's sessions on that standby, because they would stay open after the role
+// is dropped.
 func (c *userCall) disableRoleAtStandby(ctx context.Context, s *session) error {
 	err := retryWhileBehind(ctx, func() error {
 		_, open, err := s.role(ctx, c.User.Name)
@@ -246,8 +251,8 @@ func (c *userCall) revoke(ctx context.Context, s *session) error {
 	if c.owner != "" {
 		owner = quoteName(c.owner)
 	}
-	// DROP OWNED would drop objects. After REASSIGN OWNED there are none, so it only revokes
-	// privileges.
+	// REASSIGN OWNED runs first and leaves the role without objects. DROP OWNED then has no objects
+	// to drop, and only revokes the role's privileges.
 	return s.exec(ctx, `REASSIGN OWNED BY `+name+` TO `+owner+`; DROP OWNED BY `+name)
 }
 
@@ -255,10 +260,11 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, quoteName(c.User.Name), validUntil(c.User))
 }
 
-// describeStatementError describes an error from the SQL in an option. If the server rejects a
-// statement, the error names the option.
+// describeStatementError describes an error from running the SQL statements configured in the named
+// option. If the server rejected a statement, the returned error names the option.
 func (c *userCall) describeStatementError(err error, option string) error {
-	// SQLSTATE classes: syntax and access, names, data, grants, roles
+	// SQLSTATE classes that blame the statement: syntax or access error, unknown database or
+	// schema, invalid data, invalid grantor, invalid role.
 	classes := []string{"42", "3D", "3F", "22", "0L", "0P"}
 	if e := sqlState(err); e != "" && slices.Contains(classes, e[:2]) {
 		return c.Permanent("the server rejects a statement of option %s (SQLSTATE %s)", option, e)

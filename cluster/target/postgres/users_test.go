@@ -48,7 +48,8 @@ func TestPostgresUsers(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				// most of these sessions have been terminated by then
+				// Ignore the error, because most of these sessions have been terminated when the
+				// cleanup runs.
 				t.Cleanup(func() { _ = c.Close(context.Background()) })
 				return func() error { return c.Ping(t.Context()) }
 			},

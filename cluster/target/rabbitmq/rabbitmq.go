@@ -1,5 +1,6 @@
-// Package rabbitmq rotates the passwords of two alternating users through the management API. It
-// never deletes a user, because that would also delete the user's permissions and connections.
+// Package rabbitmq rotates the passwords of two alternating RabbitMQ users through the management
+// API. It never deletes a user, because that would also delete the user's permissions and close its
+// connections.
 package rabbitmq
 
 import (
@@ -34,7 +35,7 @@ type call struct {
 	hosts, verifyAt []target.Address
 
 	nodes []jsonapi.Client // one client for each address in hosts and verifyAt
-	node  jsonapi.Client   // the node that requests are sent to
+	node  jsonapi.Client   // client for the RabbitMQ node that currently receives the requests
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -74,7 +75,8 @@ func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	return f(c)
 }
 
-// withAdmin runs f at the first reachable node. The nodes of a cluster share their users.
+// withAdmin runs f as the administrator on the first reachable node. One node is enough, because
+// all nodes of a RabbitMQ cluster share their users.
 func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
 	return m.call(name, a, func(c *call) (err error) {
 		admin := target.AdminLogin(a.Admin)
@@ -91,8 +93,8 @@ func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f
 	})
 }
 
-// forEachServer runs f at every node that cannot be skipped (see canSkip). It fails unless f
-// succeeds at least once.
+// forEachServer runs f once for each RabbitMQ node, and stops at the first error. It ignores errors
+// from nodes that are allowed to be down (see canSkip), but f must succeed at least once.
 func (c *call) forEachServer(ctx context.Context, f func() error) (err error) {
 	done := false
 	for i, node := range c.nodes {
@@ -108,8 +110,8 @@ func (c *call) forEachServer(ctx context.Context, f func() error) (err error) {
 	return err
 }
 
-// canSkip reports whether node i is listed in option host and accepts no connections. Such a node
-// syncs the users from its cluster when it returns.
+// canSkip reports whether node i is listed in the "host" option and accepts no connections.
+// Skipping such a node is safe, because it copies the users from its cluster when it restarts.
 func (c *call) canSkip(ctx context.Context, i int) bool {
 	if i >= len(c.hosts) {
 		return false
@@ -129,8 +131,8 @@ func (m rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value
 	return next, err
 }
 
-// prepare generates the next value. It rejects an account that lacks access to a virtual host of
-// the current account.
+// prepare generates the next credentials. It fails if the next account cannot access every virtual
+// host that the current account can.
 func (c *call) prepare(ctx context.Context) (target.Value, error) {
 	if err := c.CheckNotAdmin(); err != nil {
 		return nil, err
@@ -160,7 +162,7 @@ func (m rotator) Apply(ctx context.Context, a target.Attempt) error {
 
 func (m rotator) Verify(ctx context.Context, a target.Attempt) error {
 	return m.call("verify", a, func(c *call) error {
-		return target.PermanentIfRefused(c.forEachServer(ctx, func() error { return c.VerifyLogin(ctx, a.New) }))
+		return target.PermanentIfRejected(c.forEachServer(ctx, func() error { return c.VerifyLogin(ctx, a.New) }))
 	})
 }
 
@@ -197,7 +199,7 @@ func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 	return r
 }
 
-// compare reports what differs between the two accounts.
+// compare adds the differences between the two alternating users to the report.
 func (c *call) compare(ctx context.Context, r *target.Report) error {
 	for _, part := range []struct{ name, path, list, command string }{
 		{"tags", "/api/users/NAME", "/tags", "list_users"},
@@ -222,9 +224,9 @@ func (c *call) compare(ctx context.Context, r *target.Report) error {
 	return nil
 }
 
-// settings fetches a list of a user's settings, such as permissions. It returns one element of each
-// item as JSON, sorted and without the user's name. list and part are JSON pointers to the list and
-// to that element.
+// settings fetches a list of a user's settings, such as permissions. The list argument is a JSON
+// pointer to the list in the response. The part argument is a JSON pointer to the value to extract
+// from each item. The values are returned as sorted JSON strings, with the "user" field removed.
 func (c *call) settings(ctx context.Context, path, username, list, part string) ([]string, error) {
 	body, err := c.adminRequest(ctx, http.MethodGet, path, username, nil)
 	items, _ := jsonapi.At(body, list).([]any)
@@ -284,18 +286,18 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	response, err := c.send(ctx, user, http.MethodGet, "/api/whoami", nil)
 	switch {
 	case response.Matches(responseLoopback) && c.Name == "fence":
-		return nil // jobs cannot use the password, but it is set and must be revoked
+		return nil // count the password as valid: it works from localhost, so the rollback must revoke it
 	case err != nil, response.Matches("200 /name="+user.Username, responseNoTag):
 		return err
 	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the reason text depends on the RabbitMQ version
-		return c.Transient(target.ErrRefused, "%s rejects the password of %s", c.node.Base.Host, user.Username)
+		return c.Transient(target.ErrRejected, "%s rejects the password of %s", c.node.Base.Host, user.Username)
 	}
 	return c.Transient(nil, "the response of %s, with status %d, does not say whether the password is valid",
 		c.node.Base.Host, response.Status)
 }
 
-// Grant sends the password as RabbitMQ stores it: four bytes of salt, then the SHA-256 of salt and
-// password (https://www.rabbitmq.com/docs/passwords).
+// Grant sets the user's password. It sends only the hash, in RabbitMQ's format: four bytes of salt,
+// then the SHA-256 of salt and password (https://www.rabbitmq.com/docs/passwords).
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	salt := make([]byte, 4)
 	rand.Read(salt)
@@ -310,8 +312,9 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }
 
-// setHash sets a user's password hash. It reads the user first, because a PUT overwrites the tags,
-// and would create a missing user without permissions.
+// setHash sets a user's password hash. It reads the user first, for two reasons. The PUT request
+// replaces the user's tags, so it must repeat them. And if the user did not exist, the PUT would
+// create one without permissions.
 func (c *call) setHash(ctx context.Context, username, hash string) error {
 	user, err := c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", username, nil)
 	if err != nil {

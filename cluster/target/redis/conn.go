@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// connection is a Redis connection that lasts for one call of the target.
+// connection is a Redis connection that lasts for one rotation step or lease operation.
 type connection struct {
 	conn   redis.Conn
 	addr   target.Address
@@ -29,7 +29,7 @@ type connection struct {
 	target.Step
 }
 
-// ioTimeout bounds each response of the server, and each write to it.
+// ioTimeout is the timeout for each read from and write to the server.
 const ioTimeout = 10 * time.Second
 
 // dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command
@@ -66,8 +66,9 @@ func (r *connection) auth(ctx context.Context, l target.Login) error {
 	return loginError(ctx, r.Step, r.addr, err, l.Username)
 }
 
-// loginError is like describeError, for errors before the login has succeeded. Over TLS, a server
-// cannot report why it rejects a client.
+// loginError is like describeError, but for errors that occur before the login has succeeded. It
+// suggests likely causes, because a server that rejects a TLS connection cannot send a Redis error
+// message.
 func loginError(ctx context.Context, s target.Step, a target.Address, err error, user string) error {
 	op, _ := errors.AsType[*net.OpError](err)
 	switch {
@@ -88,11 +89,12 @@ func (r *connection) close() {
 	_ = r.conn.Close() // no request is pending, so a close error is harmless
 }
 
-// do runs one command. about describes what the command reads or changes, for error messages.
+// do runs one command. The about argument describes what the command reads or changes, for error
+// messages.
 func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
 	response, err := r.conn.Do(command, args...)
 	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
-		if command != "INFO" { // the other commands used here have subcommands
+		if command != "INFO" { // name the missing permission as COMMAND|SUBCOMMAND; INFO has no subcommand
 			command += fmt.Sprint("|", args[0])
 		}
 		return nil, r.Permanent("permission denied: the administrator cannot access %s at %s (NOPERM): it needs +%s",
@@ -112,8 +114,8 @@ func (u *aclUser) sameAs(other *aclUser) bool {
 	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
 }
 
-// replyFields parses a reply of alternating names and values. A list of strings is joined with
-// spaces. Values of other types are empty.
+// replyFields parses a Redis reply of alternating names and values. A value that is a list of
+// strings is joined with spaces. A value that is neither a string nor such a list becomes "".
 func replyFields(response any) map[string]string {
 	list, _ := response.([]any)
 	all := map[string]string{}
@@ -136,7 +138,7 @@ func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
 	}
 	f := replyFields(response)
 	if hashes, ok := f["passwords"]; ok {
-		// sorted, because servers list permissions in different orders
+		// Sort the permissions so that they can be compared. Servers list them in different orders.
 		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"]))
 		return &aclUser{
 			slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " "),
@@ -193,7 +195,8 @@ func (r *connection) kill(ctx context.Context, name string) error {
 const (
 	saveACLFile = "aclfile" // ACL SAVE
 	saveConfig  = "config"  // CONFIG REWRITE, for accounts in redis.conf
-	saveNone    = "none"    // the operator persists the accounts
+	// Hizo does not save the accounts; that is left to the operator of the Redis server
+	saveNone = "none"
 )
 
 func readSaveMode(o *target.Options) string {
@@ -211,8 +214,9 @@ func (r *connection) save(ctx context.Context, how string) error {
 	return err
 }
 
-// describeError describes an error without including the server's text, except for its first word,
-// which is the Redis error code. about describes what the command reads or changes.
+// describeError converts err to a target error. Of the server's message it includes only the first
+// word, which is the Redis error code. The about argument describes what the failed command reads
+// or changes.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, about string) error {
 	if err == nil {
 		return nil
@@ -225,9 +229,9 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	word, _, _ := strings.Cut(text, " ")
 	switch word {
 	case "WRONGPASS":
-		return s.Transient(target.ErrRefused, "%s rejects the login of %s (WRONGPASS)", a, about)
+		return s.Transient(target.ErrRejected, "%s rejects the login of %s (WRONGPASS)", a, about)
 	case "NOAUTH":
-		return s.Transient(target.ErrRefused, "%s wants a login (NOAUTH)", a)
+		return s.Transient(target.ErrRejected, "%s wants a login (NOAUTH)", a)
 	case "LOADING", "BUSY", "TRYAGAIN", "OOM", "MISCONF", "CLUSTERDOWN", "MASTERDOWN":
 		return s.Transient(nil, "%s cannot do this now (%s)", a, word)
 	case "DENIED":

@@ -95,8 +95,8 @@ func (c *call) checkPersistence(ctx context.Context, r *target.Report, s *node) 
 	}
 }
 
-// checkClients looks for replicas and sentinels that log in with the account. They store its
-// password, and would not pick up a new one.
+// checkClients warns about replicas and sentinels that log in with the account being rotated. They
+// store the account's password, and would not pick up a new one.
 func checkClients(ctx context.Context, r *target.Report, s *node, name string) {
 	list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST"))
 	if err != nil {

@@ -1,12 +1,12 @@
-// Package redis rotates the password of a Redis ACL user, which has both passwords until the old
-// one is retired. Passwords are set and stored as SHA-256 hashes, so no log contains one. That hash
-// is fast to brute-force, so passwords must be random.
+// Package redis rotates the password of a Redis ACL user. The user has both the old and the new
+// password until the old one is retired. Passwords are set and stored as SHA-256 hashes, so no log
+// contains a password. SHA-256 is fast to brute-force, so passwords must be random.
 //
-// Adding one password and removing another are idempotent, and safe if they arrive late. Apply also
-// checks that the old password is valid, so a call that arrives after another rotation does not
-// restore a retired password.
+// Adding a password and removing one are both idempotent, and are safe even if the request is
+// delayed. Apply first checks that the old password is still valid. This prevents an Apply that is
+// delayed past a later rotation from restoring a retired password.
 //
-// NewUsers creates and drops accounts for leases.
+// NewUsers returns a target.Users that creates and drops accounts for leases.
 package redis
 
 import (
@@ -100,8 +100,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence kills the attempt's connections and removes the new password. It keeps the new password if
-// the old one is invalid, to avoid locking the account out.
+// Fence rolls the attempt back: it kills the attempt's connections and removes the new password. It
+// keeps the new password if the old one is invalid, to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -111,15 +111,17 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	defer g.close()
 	err = g.each(func(s *node) error {
 		err := c.fence(ctx, s)
-		// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. The
-		// error can be ignored as long as the new password is not valid.
-		if errors.Is(err, target.ErrPermanent) && target.IsRefused(c.login(ctx, s, c.New)) {
+		// A permanent problem that made Apply fail, such as a missing privilege, also makes Fence
+		// fail. If the server rejects the new password, there is nothing to undo, so ignore the
+		// error.
+		if errors.Is(err, target.ErrPermanent) && target.IsRejected(c.login(ctx, s, c.New)) {
 			return nil
 		}
 		return err
 	})
-	// Retry only for servers that are down. Permanent errors can be ignored, because Apply changes
-	// nothing while they persist.
+	// Report transient connection errors, so that Fence is retried for servers that are down.
+	// Ignore permanent ones: they also kept Apply from changing any server, so there is nothing to
+	// undo.
 	return cmp.Or(err, cmp.Or(slices.DeleteFunc(g.errs, target.IsPermanent)...))
 }
 
@@ -141,8 +143,8 @@ func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *
 	return c.withAllServers(ctx, c.New.Username, f)
 }
 
-// withAllServers logs in as the administrator at all servers, reads an account there, and calls f.
-// If any server is unreachable, it changes nothing.
+// withAllServers logs in to every server as the administrator, reads the named account from each,
+// and calls f. If any server is unreachable, it returns an error without calling f.
 func (c *call) withAllServers(ctx context.Context, account string, f func(*call, *group) error) error {
 	g := c.connect(ctx, c.Step, c.Attempt.Admin)
 	defer g.close()
@@ -166,13 +168,13 @@ func (c *call) withAllServers(ctx context.Context, account string, f func(*call,
 // read loads the named account from the server into s.account.
 func (s *node) read(ctx context.Context, name string) (err error) {
 	if s.account, err = s.user(ctx, name); err == nil && s.account == nil {
-		return s.Permanent("there is no user %s at %s: create it with ACL SETUSER at each server", name, s.addr)
+		return s.Permanent("user %s not found at %s: create it with ACL SETUSER at each server", name, s.addr)
 	}
 	return err
 }
 
-// verifyLogin logs in at all servers. It first adds the password to any replica that lacks it,
-// because the replica is new or has lost it.
+// verifyLogin checks that l can log in to every server. If a replica lacks the password (because
+// the replica is new or has lost it), verifyLogin adds the password there first.
 func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error {
 	for _, primaries := range []bool{true, false} {
 		for _, s := range g.servers {
@@ -192,8 +194,9 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 	return nil
 }
 
-// verifyLoginAt logs in at one server. It first rules out a disabled user, which also gets
-// WRONGPASS, and a nopass user, which accepts any password.
+// verifyLoginAt checks that l can log in to one server. It returns an error without logging in if
+// the user is disabled or has the nopass flag. A login would prove nothing in those cases: a
+// disabled user always gets WRONGPASS, and a nopass user accepts any password.
 func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error {
 	switch {
 	case slices.Contains(s.account.flags, "off"):
@@ -204,7 +207,7 @@ func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error
 			l.Username, s.addr)
 	}
 	err := c.login(ctx, s, l)
-	if target.IsRefused(err) {
+	if target.IsRejected(err) {
 		return c.WrongPassword(l, s.addr)
 	}
 	return err
@@ -231,8 +234,9 @@ func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 
 func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
 	if s.account.admits(l) {
-		// Two addresses may lead to the same server, and removing a missing password is an error.
-		// Adding and removing the password in one atomic command makes the removal idempotent.
+		// Redis returns an error when asked to remove a missing password, which can happen if two
+		// addresses lead to the same server. To make the removal idempotent, add (#) and remove (!)
+		// the password in one atomic command.
 		hash := hashPassword(l.Password)
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
 			return err

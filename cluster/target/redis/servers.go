@@ -20,28 +20,29 @@ import (
 // Redis does not replicate accounts. So each call discovers all servers of the deployment, and
 // changes each of them.
 //
-// A primary forgets a replica that is down, and a target keeps no state between calls. So the
-// discovered addresses are stored at the servers themselves, as the key patterns of a disabled user
-// without commands:
+// Discovery alone would miss a replica that is down, because its primary stops listing it. Hizo
+// itself keeps no list of servers between calls. Instead, it stores the discovered addresses on the
+// Redis servers, as the key patterns of a disabled ACL user that has no commands:
 //
 //	user hizo-servers-1a2b3c4d off ~10.0.0.1:6379 ~10.0.0.2:6379 -@all
 //
-// The user's name is derived from the configured addresses. So if an ACL file is copied to another
-// deployment, that deployment does not discover the servers of the original one.
+// The name of that ACL user is derived from the configured addresses. If the ACL file is copied to
+// another deployment, that deployment uses a different name, and so ignores the stored addresses.
 
 // maxServers is the maximum number of servers that one call connects to.
 const maxServers = 1000
 
 // serverOptions configure how the servers are discovered, and how their accounts are persisted.
 type serverOptions struct {
-	like             target.Address // template with the default port and the TLS settings
+	like             target.Address // default port and TLS settings for the addresses of the servers
 	named, sentinels []target.Address
 	master           string // the name by which the sentinels know the primary
 	find             bool
 	ignored          []target.Address
 	networks         []netip.Prefix
-	listUser         string // the user that stores the discovered addresses
-	save             string
+	// name of the disabled ACL user whose key patterns store the discovered server addresses
+	listUser string
+	save     string
 }
 
 func readServerOptions(o *target.Options) serverOptions {
@@ -82,12 +83,14 @@ type node struct {
 	account   *aclUser // the rotated account, once it has been read
 }
 
-// group holds the connections of one call to all servers.
+// group holds a connection to each server, for one rotation step or lease operation.
 type group struct {
 	servers []*node
 	found   []string // HOST:PORT of all discovered servers
-	errs    []error  // one error for each server that is unreachable or could not list its neighbors
-	cancel  func()
+	// one error for each server that is unreachable, or that failed to list its primary, replicas
+	// or cluster nodes
+	errs   []error
+	cancel func()
 }
 
 func (g *group) close() {
@@ -101,7 +104,7 @@ func (g *group) hasPrimary() bool {
 	return slices.ContainsFunc(g.servers, func(s *node) bool { return s.primary })
 }
 
-// each calls f for all servers, also after an error. It returns the first error.
+// each calls f for every server, and continues after errors. It returns the first error.
 func (g *group) each(f func(*node) error) (first error) {
 	for _, s := range g.servers {
 		first = cmp.Or(first, f(s))
@@ -109,8 +112,8 @@ func (g *group) each(f func(*node) error) (first error) {
 	return first
 }
 
-// connect logs in at the configured servers, then at their neighbors, and so on. The returned group
-// has a primary or an error.
+// connect logs in to the configured servers, then to the servers that those report, and so on. The
+// returned group always contains at least one primary or at least one error.
 func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.Value) *group {
 	ctx, cancel := context.WithCancel(ctx)
 	g := &group{cancel: cancel}
@@ -132,7 +135,8 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 		var errs []error
 		if len(all) == 1 && !found && r.sentinels == nil {
-			errs = []error{one(ctx, 0)} // a single server gets the whole timeout
+			// with only one server, skip the shorter per-server timeout of VisitAll
+			errs = []error{one(ctx, 0)}
 		} else {
 			errs = s.VisitAll(ctx, all, one)
 		}
@@ -175,24 +179,25 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	return g
 }
 
-// hostPattern matches the host names that are accepted from a server. They appear in error
-// messages.
+// hostPattern matches the host names that are accepted in a server's response. The names are
+// restricted because they appear in error messages.
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,253}$`)
 
 func (r serverOptions) ignores(a target.Address) bool {
 	return slices.ContainsFunc(r.ignored, func(b target.Address) bool { return a.String() == b.String() })
 }
 
-// resolveTrusted decides whether a discovered address may receive the administrator's password,
-// because a replica can announce any address. It returns the address to connect to. If the decision
-// was based on the IP address, it returns that address, so that the name is not resolved again.
+// resolveTrusted checks that a discovered address can be trusted with the administrator's password,
+// and returns the address to connect to. The check is needed because a replica can announce any
+// address. If the address is trusted because of the IP that it resolves to, the result contains
+// that IP instead of the host name. A second DNS lookup then cannot lead to another server.
 func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
 	if err != nil {
 		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
 	}
 	for _, named := range slices.Concat(r.named, r.sentinels) {
-		// a name that does not resolve matches no address
+		// Ignore lookup errors. A configured name that does not resolve simply matches nothing.
 		known, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", named.Host)
 		for _, ip := range ips {
 			same := slices.ContainsFunc(known, func(k netip.Addr) bool { return k.Unmap() == ip.Unmap() })
@@ -208,7 +213,9 @@ func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a targ
 			return a, nil
 		}
 	}
-	// Anyone can get a certificate from a public CA, but not for the name in option server_name.
+	// Trust the address if TLS proves the server's identity, through a configured CA or the
+	// "server_name" option. A certificate from a public CA alone is not enough, because an attacker
+	// can get one for a host name that they own.
 	if r.networks == nil && a.TLS != nil && !a.TLS.InsecureSkipVerify && (a.TLS.RootCAs != nil || a.ServerName != "") {
 		return a, nil
 	}
@@ -216,8 +223,8 @@ func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a targ
 		a)
 }
 
-// visit logs in at a server, and queries its role and its neighbors. If only a query fails, it
-// returns both the server and the error.
+// visit logs in to a server, and asks whether it is a primary and which other servers it knows. If
+// the login succeeds but a query fails, it returns both the server and the error.
 func (r serverOptions) visit(
 	ctx context.Context, s target.Step, a target.Address, found bool, admin target.Login,
 ) (_ *node, err error) {
@@ -251,7 +258,8 @@ func (r serverOptions) visit(
 	return server, server.findReplicas(ctx)
 }
 
-// findNodes reads the lines of CLUSTER NODES: ID IP:PORT@BUS[,HOSTNAME] FLAGS …
+// findNodes adds the other nodes of a Redis Cluster to s.neighbors. Each line of CLUSTER NODES has
+// the form: ID IP:PORT@BUS[,HOSTNAME] FLAGS …
 func (s *node) findNodes(ctx context.Context) error {
 	text, err := redis.String(s.do(ctx, "the list of nodes", "CLUSTER", "NODES"))
 	for line := range strings.Lines(text) {
@@ -269,13 +277,14 @@ func (s *node) findNodes(ctx context.Context) error {
 	return err
 }
 
-// replicationLink matches the primary and the replicas in INFO. A client that only fetches a backup
-// has the port 0.
+// replicationLink matches the host and port of the primary and of each replica in the output of
+// INFO. It skips entries with port 0, which are clients that only fetch a backup.
 var replicationLink = regexp.MustCompile(
 	`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
 
-// findReplicas reads INFO, which unlike ROLE also lists replicas that are still syncing. A
-// standalone server needs no permission for INFO.
+// findReplicas adds the server's primary and replicas to s.neighbors. It uses INFO, which unlike
+// ROLE also lists replicas that are still syncing. It skips INFO on a primary without replicas, so
+// the administrator of a standalone server needs no permission for that command.
 func (s *node) findReplicas(ctx context.Context) error {
 	if s.primary {
 		if list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST", "TYPE", "replica")); list == "" {
@@ -289,8 +298,8 @@ func (s *node) findReplicas(ctx context.Context) error {
 	return err
 }
 
-// askSentinels returns HOST:PORT of all servers that any sentinel knows. One sentinel must be
-// reachable.
+// askSentinels returns HOST:PORT of all servers that any sentinel knows. At least one sentinel must
+// be reachable.
 func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target.Login) ([]string, error) {
 	discovered := make([][]string, len(r.sentinels))
 	errs := s.VisitAll(ctx, r.sentinels, func(ctx context.Context, i int) error {
@@ -321,7 +330,7 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 		return slices.Concat(discovered...), nil
 	}
 	err := cmp.Or(errs...)
-	if errors.Is(err, target.ErrRefused) {
+	if errors.Is(err, target.ErrRejected) {
 		err = target.Annotate(err, nil,
 			": the login for sentinels is in the fields sentinel_username and sentinel_password of the administrator's secret")
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// users manages Redis ACL users for leases. Option rules sets their permissions: key patterns,
-// channels and commands, in the syntax of ACL SETUSER. Redis cannot expire a user, so only the
-// cluster enforces the lease. Dropping a user closes its connections.
+// users manages Redis ACL users for leases. The "rules" option sets their permissions (key
+// patterns, channels and commands) in the syntax of ACL SETUSER. Redis cannot expire a user, so a
+// user stays valid until Hizo drops it. Dropping a user closes its connections.
 type users struct{}
 
-// NewUsers returns the manager of lease users of kind "redis".
+// NewUsers returns the target.Users implementation that manages Redis ACL users for leases.
 func NewUsers() target.Users { return users{} }
 
 // userCall is the state of one call that creates, renews or drops the database user of a lease.
@@ -57,7 +57,8 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 
 // change runs one ACL command for the lease's user, and then persists the server's ACL.
 func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
-	// Kill any connection left by a stopped leader before this connection takes its name.
+	// A former Raft leader may have left a connection with the same session name. Kill it before
+	// giving that name to this connection.
 	if err := s.kill(ctx, c.SessionName()); err != nil {
 		return err
 	}
@@ -79,7 +80,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	}
 	defer g.close()
 	for _, err := range g.errs {
-		if target.IsPermanent(err) || target.IsRefused(err) || !g.hasPrimary() {
+		if target.IsPermanent(err) || target.IsRejected(err) || !g.hasPrimary() {
 			return err
 		}
 	}
@@ -93,7 +94,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	return g.each(func(s *node) error { return c.change(ctx, s, args...) })
 }
 
-// Renew only checks that a server still has the user.
+// Renew only checks that the user still exists on a server. Redis users have no expiry to extend.
 func (users) Renew(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "renew")
 	if err != nil {
@@ -107,10 +108,10 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		}
 		g.errs = append(g.errs, err)
 	}
-	return cmp.Or(cmp.Or(g.errs...), c.Permanent("there is no user %s at any of the servers", u.Name))
+	return cmp.Or(cmp.Or(g.errs...), c.Permanent("user %s not found at any of the servers", u.Name))
 }
 
-// Drop drops the user at all reachable servers. It fails as long as one is unreachable.
+// Drop drops the user on all reachable servers. It returns an error if any server is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {

@@ -52,8 +52,8 @@ func (a awsResponse) key(id string) accessKey {
 
 var awsWord = regexp.MustCompile(`^\w{1,32}$`)
 
-// sanitizeWord returns an error code or a key ID for use in a message, or "?" if the server sent
-// anything else.
+// sanitizeWord returns text unchanged if it looks like an error code or a key ID, and "?"
+// otherwise. This keeps arbitrary server text out of error messages.
 func sanitizeWord(text string) string {
 	if !awsWord.MatchString(text) {
 		return "?"
@@ -75,7 +75,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 	}
 	r, err := http.NewRequestWithContext(ctx, method, to.String(), strings.NewReader(body))
 	if err != nil {
-		return a, c.Permanent("the address %s does not make a request", to.Host)
+		return a, c.Permanent("cannot build a request for the address %s", to.Host)
 	}
 	if form != nil {
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
@@ -120,11 +120,12 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	switch {
 	case a.status == http.StatusOK:
 		return nil
-	case time.Since(a.date).Abs() > 15*time.Minute: // IAM reports clock skew as SignatureDoesNotMatch
+	// check for clock skew first, because IAM reports it with the same code as a wrong key
+	case time.Since(a.date).Abs() > 15*time.Minute:
 		return c.Transient(nil,
-			"the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
+			"the clocks of %s and of this node differ by more than 15 minutes, so signatures are rejected", to.Host)
 	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
-		return c.Transient(target.ErrRefused, "%s rejects %s (%s)", to.Host, who, a.Code)
+		return c.Transient(target.ErrRejected, "%s rejects %s (%s)", to.Host, who, a.Code)
 	case a.Code == "AccessDenied":
 		return c.Permanent("%s does not allow iam:%s to %s: its administrator has to allow that in a policy, also for the addresses of the nodes "+
 			"(aws:SourceIp); SeaweedFS needs -s3.iam.readOnly=false", to.Host, action, who)
@@ -138,7 +139,8 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	return c.Transient(nil, "%s responded to %s with status %d (%s)", to.Host, action, a.status, sanitizeWord(a.Code))
 }
 
-// callIAM calls an IAM action for the user. params alternates names and values.
+// callIAM calls an IAM action on the user whose keys are rotated. The params are pairs of a
+// parameter name and its value.
 func (c *call) callIAM(ctx context.Context, action string, params ...string) (awsResponse, error) {
 	form := url.Values{"Action": {action}, "Version": {"2010-05-08"}}
 	if c.user != "" {
@@ -150,8 +152,8 @@ func (c *call) callIAM(ctx context.Context, action string, params ...string) (aw
 	return c.send(ctx, c.iam, c.caller, form)
 }
 
-// list returns the user's access keys. It also records the user's name, which the tag actions
-// require.
+// list returns the IAM user's access keys. It also saves the user's name in c.user, because the IAM
+// calls that read and write tags require it.
 func (c *call) list(ctx context.Context) (awsResponse, error) {
 	a, err := c.callIAM(ctx, "ListAccessKeys")
 	if c.user == "" && len(a.Keys) > 0 {
@@ -187,8 +189,8 @@ func (c *call) verifyKey(ctx context.Context, key target.Login) error {
 	return nil
 }
 
-// checkRejectsUnknownKey returns nil if an endpoint rejects a nonexistent key. Otherwise the
-// endpoint cannot be used to verify keys.
+// checkRejectsUnknownKey returns nil if the endpoint rejects a made-up key. An endpoint that
+// accepts any key cannot be used to verify keys.
 func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) error {
 	err := c.verifyKeyAt(ctx, endpoint, target.Login{
 		Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40),
@@ -196,7 +198,7 @@ func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) er
 	switch {
 	case err == nil:
 		return c.Permanent("%s does not reject a key that does not exist, so no key can be verified there: check option endpoint", endpoint.Host)
-	case errors.Is(err, target.ErrRefused):
+	case errors.Is(err, target.ErrRejected):
 		return nil
 	}
 	return err

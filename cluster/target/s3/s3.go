@@ -1,9 +1,10 @@
-// Package s3 rotates the access keys of an IAM user, which can have two. The server generates the
-// key, so it is valid from Stage on. Retire deactivates the old key, which an operator can undo.
-// The next Stage deletes it.
+// Package s3 rotates the access keys of an IAM user. A user can have two keys at a time. The server
+// generates the new key during Stage, and the key is valid from then on. Retire only deactivates
+// the old key, so an operator can reactivate it. The Stage of the next rotation deletes the old
+// key.
 //
-// Every change addresses one key by its ID, and no call activates a key. So late calls are
-// harmless.
+// Delayed calls are harmless, because every change addresses one key by its ID, and no call
+// activates a key.
 package s3
 
 import (
@@ -27,7 +28,7 @@ func New(guard target.Guard) target.Target { return rotator{guard} }
 
 var keyFields = target.Fields{UsernameField: "access_key_id", PasswordField: "secret_access_key"}
 
-// previousKeyField is the field that holds the ID of the key that this value replaced.
+// previousKeyField is the field of the secret that holds the ID of the previous access key.
 const previousKeyField = "previous_access_key_id"
 
 // propagationDelay is how long a new key may take to reach all endpoints.
@@ -39,7 +40,7 @@ type call struct {
 	iam               *url.URL
 	endpoints         []*url.URL
 	region, iamRegion string
-	user              string // IAM user whose keys are rotated; empty for the caller itself
+	user              string // IAM user whose keys are rotated; empty means the user who signs the IAM calls
 	deleteLost        bool
 	transport         *http.Transport
 
@@ -95,22 +96,23 @@ func (t rotator) begin(a target.Attempt, name string) (*call, error) {
 	return c, nil
 }
 
-// checkEndpoint checks an endpoint before anything is changed.
+// checkEndpoint checks that an S3 endpoint rejects an unknown key and accepts the current one. It
+// runs before anything is changed.
 func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
 	if err := c.checkRejectsUnknownKey(ctx, endpoint); err != nil || c.a.Old == nil || c.a.Reset && !c.self {
 		return err
 	}
 	err := c.verifyKeyAt(ctx, endpoint, c.old)
-	if target.IsRefused(err) {
-		return target.PermanentIfRefused(c.Transient(target.ErrRefused,
+	if target.IsRejected(err) {
+		return target.PermanentIfRejected(c.Transient(target.ErrRejected,
 			"%s rejects the current key: store a valid one with `hizo secret put`, or set option admin and use "+
 				"`hizo rotation run --reset`", endpoint.Host))
 	}
 	return err
 }
 
-// plan returns the keys that Stage must delete before it creates one, and the server's time. It
-// fails if the user would still have two keys.
+// plan returns the keys that Stage must delete before it creates a new key, and the server's time.
+// IAM allows only two keys per user, so plan fails if two keys would remain after the deletions.
 func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err error) {
 	list, err := c.list(ctx)
 	switch {
@@ -128,7 +130,9 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 		return nil, now, err
 	}
 	if c.Name == "stage" && tag.attempt > c.attempt() {
-		tag = progressTag{} // the tag is from a later attempt, whose key may be in use, so ignore it
+		// ignore a tag that a later rotation attempt wrote, because the key that it names may be in
+		// use
+		tag = progressTag{}
 	}
 	var other accessKey
 	for _, k := range list.Keys {
@@ -188,8 +192,9 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create creates an access key, and updates the progress tag (see tagName) before and after. It
-// ignores an error from the second update, because the new key must not be lost.
+// create creates an access key. Before and after the request, it records its progress in an IAM
+// user tag (see tagName). It ignores an error from the second tag update, because returning that
+// error would lose the new key.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err
@@ -209,9 +214,10 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	return response.Made, err
 }
 
-// Apply removes the new key's ID from the progress tag (see tagName). Jobs are about to receive
-// this key, so no later Stage may delete it as orphaned, not even in a cluster restored from a
-// backup.
+// Apply removes the new key's ID from the IAM user tag that tracks progress (see tagName). The key
+// itself is already valid. While the tag names the key, a later Stage would consider the key
+// orphaned and delete it, for example after Hizo is restored from an older backup. That must not
+// happen once jobs use the key.
 func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "apply")
 	if err != nil {
@@ -219,7 +225,7 @@ func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	}
 	if _, err := c.list(ctx); err != nil {
 		if c.self {
-			return target.PermanentIfRefused(err)
+			return target.PermanentIfRejected(err)
 		}
 		return err
 	}
@@ -234,19 +240,19 @@ func (t rotator) Verify(ctx context.Context, a target.Attempt) error {
 	if err != nil {
 		return err
 	}
-	refusal := c.verifyKey(ctx, c.new)
-	if !target.IsRefused(refusal) {
-		return refusal
+	rejection := c.verifyKey(ctx, c.new)
+	if !target.IsRejected(rejection) {
+		return rejection
 	}
 	list, err := c.list(ctx)
-	if err != nil && !errors.Is(target.PermanentIfRefused(err), target.ErrPermanent) {
+	if err != nil && !errors.Is(target.PermanentIfRejected(err), target.ErrPermanent) {
 		return err
 	}
 	if k := list.key(c.new.Username); k.Status == "Active" && k.ID != c.old.Username &&
 		list.date.Sub(k.Created) < propagationDelay {
-		return refusal
+		return rejection
 	}
-	return target.PermanentIfRefused(refusal)
+	return target.PermanentIfRejected(rejection)
 }
 
 func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
@@ -273,7 +279,7 @@ func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
 	for _, endpoint := range c.endpoints {
 		if err := c.verifyKeyAt(ctx, endpoint, c.old); err == nil {
 			return c.Transient(nil, "%s still accepts the old key", endpoint.Host)
-		} else if !target.IsRefused(err) {
+		} else if !target.IsRejected(err) {
 			return err
 		}
 	}
@@ -289,7 +295,7 @@ func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 	}
 	list, err := c.list(ctx)
 	switch {
-	case c.self && target.IsRefused(err):
+	case c.self && target.IsRejected(err):
 		return nil
 	case err != nil, c.old.IsSet() && list.key(c.old.Username).Status != "Active":
 		return err

@@ -81,10 +81,10 @@ func TestS3Keys(t *testing.T) {
 		t.Helper()
 		_ = targettest.DryRunAndStage(t, to, a, "")
 	}
-	refuses := func(t *testing.T, user string, a target.Attempt, refusal string) {
+	rejects := func(t *testing.T, user string, a target.Attempt, rejection string) {
 		t.Helper()
 		before := s.Keys(t, user)
-		if err := targettest.DryRunAndStage(t, to, &a, refusal); !errors.Is(err, target.ErrPermanent) {
+		if err := targettest.DryRunAndStage(t, to, &a, rejection); !errors.Is(err, target.ErrPermanent) {
 			t.Errorf("not permanent: %v", err)
 		}
 		if after := s.Keys(t, user); !slices.Equal(before, after) {
@@ -94,9 +94,9 @@ func TestS3Keys(t *testing.T) {
 	try("a key of somebody else stays", func(t *testing.T, user string, a target.Attempt) {
 		other := s.Key(t, user)
 		a.Config["lost_key"] = "delete"
-		refuses(t, user, a, other.ID)
+		rejects(t, user, a, other.ID)
 		s.IAM(t, "UpdateAccessKey", "UserName", user, "AccessKeyId", other.ID, "Status", "Inactive")
-		refuses(t, user, a, other.ID)
+		rejects(t, user, a, other.ID)
 	})
 	try("a retired key that was made active again stays", func(t *testing.T, user string, a target.Attempt) {
 		old := s3Key(a.Old)
@@ -104,7 +104,7 @@ func TestS3Keys(t *testing.T) {
 		targettest.Finish(t, to, a)
 		s.IAM(t, "UpdateAccessKey", "UserName", user, "AccessKeyId", old.ID, "Status", "Active")
 		a.Old = a.New
-		refuses(t, user, a, old.ID)
+		rejects(t, user, a, old.ID)
 		if err := s.Gateways[0].Login(old); err != nil {
 			t.Error(err)
 		}
@@ -117,7 +117,7 @@ func TestS3Keys(t *testing.T) {
 			if _, err := to.Stage(t.Context(), late); err == nil {
 				t.Fatal("a late call has replaced the key of a later attempt")
 			}
-			refuses(t, user, second, lost.ID)
+			rejects(t, user, second, lost.ID)
 			a.ID[0]++
 			stage(t, &a)
 			if slices.Contains(s.Keys(t, user), lost.ID) {
@@ -127,7 +127,9 @@ func TestS3Keys(t *testing.T) {
 				t.Fatal(err)
 			}
 			a.ID[0]++
-			refuses(t, user, a, s3Key(a.New).ID) // simulates a restored cluster: jobs may be using the new key
+			// a new attempt, as after a restore of the cluster, must not delete the new key,
+			// because jobs may be using it
+			rejects(t, user, a, s3Key(a.New).ID)
 		})
 	try("the response to CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
 		proxy, through := servertest.StartProxy(t, s.Port), a
@@ -145,7 +147,7 @@ func TestS3Keys(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		refuses(t, user, a, "lost_key=delete")
+		rejects(t, user, a, "lost_key=delete")
 		a.Config["lost_key"] = "delete"
 		stage(t, &a)
 		targettest.Finish(t, to, a)
@@ -165,7 +167,7 @@ func TestS3Keys(t *testing.T) {
 	})
 	try("the administrator", func(t *testing.T, user string, a target.Attempt) {
 		a.Admin, a.Config["username"], a.Config["admin"] = a.Old, user, "ml/admin"
-		refuses(t, user, a, "the administrator's own account")
+		rejects(t, user, a, "the administrator's own account")
 		a.Path = "admin"
 		stage(t, &a)
 		targettest.Finish(t, to, a)
@@ -173,12 +175,12 @@ func TestS3Keys(t *testing.T) {
 	try("the key of another user", func(t *testing.T, _ string, a target.Attempt) {
 		s.User(t, "other")
 		a.Admin, a.Config["username"] = s3Value(s.Root), "other"
-		refuses(t, "other", a, "does not belong")
+		rejects(t, "other", a, "does not belong")
 	})
 	try("reset", func(t *testing.T, user string, a target.Attempt) {
 		s.IAM(t, "DeleteAccessKey", "UserName", user, "AccessKeyId", s3Key(a.Old).ID)
 		a.Admin, a.Config["username"] = s3Value(s.Root), user
-		refuses(t, user, a, "--reset")
+		rejects(t, user, a, "--reset")
 		a.Reset = true
 		stage(t, &a)
 		targettest.Finish(t, to, a)
@@ -189,9 +191,9 @@ func TestS3Keys(t *testing.T) {
 		}))
 		defer web.Close()
 		a.Config = map[string]string{"iam": web.URL, "endpoint": web.URL}
-		refuses(t, user, a, "tls=disable")
+		rejects(t, user, a, "tls=disable")
 		a.Config["tls"] = "disable"
-		refuses(t, user, a, "no key can be verified")
+		rejects(t, user, a, "no key can be verified")
 	})
 	try("an address of the node", func(t *testing.T, _ string, a target.Attempt) {
 		_ = targettest.DryRunAndStage(t, s3.New(target.Guard{}), &a, "webhook_allow")

@@ -24,8 +24,9 @@ import (
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
 const tagName = "hizo-rotation"
 
-// requestWindow is how soon after the time in an "asked" tag a key must have been created to count
-// as the probable result of that request.
+// requestWindow is the longest expected time between writing the tag in state "asked" and the
+// creation of the key. If the response to CreateAccessKey was lost, a key created within this
+// window is probably Hizo's.
 const requestWindow = 10 * time.Second
 
 // progressTag is the parsed value of the IAM user tag tagName. It is zero if the user has no tag
@@ -35,8 +36,8 @@ type progressTag struct{ attempt, state, detail string }
 // createdKey reports whether Hizo is known to have created the key.
 func (t progressTag) createdKey(k accessKey) bool { return t.state == "made" && t.detail == k.ID }
 
-// probablyCreatedKey reports whether the key was created right after a request of Hizo whose
-// response was lost.
+// probablyCreatedKey reports whether the key was created right after Hizo sent a CreateAccessKey
+// request whose response was lost.
 func (t progressTag) probablyCreatedKey(k accessKey) bool {
 	at, err := strconv.ParseInt(t.detail, 10, 64)
 	after := k.Created.Sub(time.Unix(at, 0))
@@ -66,8 +67,8 @@ func (c *call) writeTag(ctx context.Context, state, detail string) error {
 	return ignoreUnsupportedTags(err)
 }
 
-// ignoreUnsupportedTags returns nil for the error of a server that does not support or allow tags.
-// Rotation works without the tag.
+// ignoreUnsupportedTags returns nil if err is permanent, which means that the server does not
+// support or allow tags. Rotation works without the progress tag.
 func ignoreUnsupportedTags(err error) error {
 	if errors.Is(err, target.ErrPermanent) {
 		return nil

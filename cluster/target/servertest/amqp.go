@@ -12,8 +12,8 @@ import (
 )
 
 // This file implements the AMQP 0-9-1 handshake (section 2.2.4 of the specification). RabbitMQ's Go
-// client cannot announce the capability authentication_failure_close, without which the server
-// delays each failed login by three seconds.
+// client is not used, because it cannot announce the authentication_failure_close capability.
+// Without that capability, the server delays each failed login by three seconds.
 
 // Login returns nil if the user can open the default virtual host over AMQP, and otherwise the
 // server's error.
@@ -26,8 +26,8 @@ func (s *RabbitMQ) Login(user, password string) error {
 	return errors.Join(amqpCall(c, amqpMethod(0, 10, 50, "\x00\xc8\x00\x00\x00\x00\x00")), c.Close())
 }
 
-// Hold opens a connection that stays open, and returns a function that tells whether it still
-// works.
+// Hold logs in and keeps the connection open. The returned function returns an error if the
+// connection no longer works.
 func (s *RabbitMQ) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(user, password)
@@ -49,7 +49,7 @@ func (s *RabbitMQ) dial(user, password string) (net.Conn, error) {
 		amqpShort("capabilities") + "F" + amqpLong(amqpShort("authentication_failure_close")+"t\x01"))
 	startOK := amqpMethod(0, 10, 11,
 		properties+amqpShort("PLAIN")+amqpLong("\x00"+user+"\x00"+password)+amqpShort("en_US"))
-	// 255 channels, frames of 128 KiB, no heartbeat
+	// AMQP method connection.tune-ok: 255 channels, frames of 128 KiB, no heartbeat.
 	tuneOK := amqpMethod(0, 10, 31, "\x00\xff"+"\x00\x02\x00\x00"+"\x00\x00")
 	open := amqpMethod(0, 10, 40, amqpShort("/")+"\x00\x00")
 	for _, request := range []string{"AMQP\x00\x00\x09\x01", startOK, tuneOK + open} {
@@ -60,7 +60,8 @@ func (s *RabbitMQ) dial(user, password string) (net.Conn, error) {
 	return c, nil
 }
 
-// amqpCall sends a request and reads one frame. The response connection.close is an error.
+// amqpCall sends a request and reads one frame. It returns an error if that frame is
+// connection.close.
 func amqpCall(c net.Conn, request string) error {
 	if err := c.SetDeadline(time.Now().Add(Timeout)); err != nil {
 		return err

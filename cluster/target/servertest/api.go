@@ -20,7 +20,7 @@ type API struct {
 	authorization func() string // returns the administrator's Authorization header
 }
 
-// URL returns the origin of an API at a port.
+// URL returns the HTTPS base URL of a test server that listens on port.
 func URL(port int) string { return fmt.Sprintf("https://%s:%d", Host, port) }
 
 // Do sends a request as the administrator, and returns the decoded response. body is sent as JSON
@@ -34,8 +34,8 @@ func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[str
 	return response
 }
 
-// request returns an error unless the status is 2xx. The response is nil unless it is a JSON
-// object.
+// request sends one HTTP request, and returns an error unless the status is 2xx. The result is nil
+// if the response body is not a JSON object.
 func (s *API) request(authorization, method, path string, body map[string]any) (result map[string]any, err error) {
 	var data []byte
 	if body != nil {
@@ -64,7 +64,7 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	if response.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
 	}
-	_ = json.Unmarshal(text, &result) // not every response is an object
+	_ = json.Unmarshal(text, &result) // if the body is not a JSON object, result stays nil
 	return result, errors.Join(err, response.Body.Close())
 }
 

@@ -27,7 +27,8 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 		name, address, _ := strings.Cut(peer, "=")
 		s := &Etcd{User: "root", Password: password}
 		s.authorization = func() string {
-			token, _ := s.token(s.User, s.Password) // no token is issued until authentication is enabled
+			// fails while authentication is still disabled, when no token is needed
+			token, _ := s.token(s.User, s.Password)
 			return token
 		}
 		all = append(all, s)
@@ -42,7 +43,9 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 			}
 		}, func() error {
 			if len(all) < members {
-				return nil // a member responds only when there is a quorum
+				// wait for readiness only on the last member, because no member responds until
+				// there is a quorum
+				return nil
 			}
 			_, err := s.request("", "POST", "/v3/cluster/member/list", map[string]any{})
 			return err

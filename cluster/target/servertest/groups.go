@@ -20,19 +20,19 @@ func freePortText(t testing.TB) string {
 	return strconv.Itoa(port)
 }
 
-// Await waits until the response to a command contains a text.
+// Await repeats a command until its response contains text.
 func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	t.Helper()
 	for deadline := time.Now().Add(Timeout); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s never returns %q", command, text)
 		}
-		time.Sleep(20 * time.Millisecond) // poll, because the server is a separate process
+		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// Follow makes the server a replica, also after a restart. If primary is the server itself, it
-// becomes a primary.
+// Follow makes s a replica of the given server. If that server is s itself, s becomes a primary.
+// The change survives a restart.
 func (s *Redis) Follow(t testing.TB, primary *Redis) {
 	t.Helper()
 	if s == primary {
@@ -44,8 +44,8 @@ func (s *Redis) Follow(t testing.TB, primary *Redis) {
 	s.Do(t, "CONFIG", "REWRITE")
 }
 
-// StartSentinel starts a sentinel that watches a primary under a name, and waits until it knows the
-// replicas.
+// StartSentinel starts a sentinel that monitors primary under the given master name. It waits until
+// the sentinel has discovered the replicas.
 func StartSentinel(t testing.TB, name string, primary *Redis, replicas ...*Redis) *Redis {
 	t.Helper()
 	s := StartRedis(t, "--sentinel")
@@ -84,9 +84,9 @@ func StartRedisCluster(t testing.TB) []*Redis {
 	return all
 }
 
-// Follow makes the server a replica. If primary is the server itself, it becomes a primary. All
-// servers need --log-bin, --log-slave-updates and a --server-id of their own. The replica gets what
-// the primary logs from now on.
+// Follow makes s a replica of the given server. If that server is s itself, s becomes a primary.
+// The replica receives only the changes that the primary logs from now on. All servers need
+// --log-bin, --log-slave-updates and a unique --server-id.
 func (s *MariaDB) Follow(t testing.TB, primary *MariaDB) {
 	t.Helper()
 	s.Exec(t, "STOP SLAVE", "RESET SLAVE ALL")
@@ -101,7 +101,8 @@ func (s *MariaDB) Position(t testing.TB) string {
 	return s.Query(t, "SELECT @@gtid_binlog_pos")[0]
 }
 
-// FollowFrom makes the server a replica that gets the changes after a position, and waits for them.
+// FollowFrom makes s a replica of primary, starting after the given GTID position. It waits until s
+// has caught up.
 func (s *MariaDB) FollowFrom(t testing.TB, primary *MariaDB, position string) {
 	t.Helper()
 	s.Exec(t, "SET GLOBAL gtid_slave_pos = '"+position+"'",
@@ -119,7 +120,8 @@ func (s *MariaDB) CatchUp(t testing.TB, primary *MariaDB) {
 	}
 }
 
-// StartGalera starts a Galera cluster of two nodes. The first one can't be started again.
+// StartGalera starts a Galera cluster of two nodes. The first node cannot be restarted once it is
+// stopped.
 func StartGalera(t testing.TB) []*MariaDB {
 	t.Helper()
 	testenv.Integration(t, "mariadb-server")

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// JupyterHub is a hub behind its proxy, with its data in SQLite.
+// JupyterHub is a JupyterHub server for tests. It runs behind its HTTP proxy, and stores its data
+// in SQLite.
 type JupyterHub struct {
 	API
 	Token string // API token of a service that has only the "tokens" scope

@@ -17,9 +17,10 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// LDAP is OpenLDAP's slapd with the suffix o=test. It logs each operation. Its password policy
-// locks an account at the second failed login in a row, if the account was made with LDAPLockout.
-// Accounts may change their own passwords, and LDAPRotator may change all, except:
+// LDAP is an OpenLDAP server (slapd) with the suffix o=test. It logs each operation. An account
+// created with the LDAPLockout policy is locked after two failed logins in a row. Accounts can
+// change their own passwords, and LDAPRotator can change any password. Two kinds of account have
+// extra restrictions:
 //
 //	cn=remote…   logs in only from the address LDAPRemote
 //	cn=fixed…    has a password that only root may change
@@ -86,7 +87,7 @@ func StartLDAP(t testing.TB, startTLS bool) *LDAP {
 	return s
 }
 
-// Replica starts a server that copies s by syncrepl.
+// Replica starts a replica of s, using OpenLDAP's syncrepl replication.
 func (s *LDAP) Replica(t testing.TB) *LDAP {
 	t.Helper()
 	return launchLDAP(t, s.startTLS, s)
@@ -129,13 +130,14 @@ func (s *LDAP) Follow(t testing.TB, primary *LDAP) {
 	s.Start(t)
 }
 
-// Lag restarts the server as a replica that cannot reach its primary. Follow undoes that.
+// Lag simulates replication lag: it restarts the server as a replica that cannot reach its primary.
+// Call Follow to resume replication.
 func (s *LDAP) Lag(t testing.TB) {
 	t.Helper()
 	s.Follow(t, &LDAP{server: server{Port: 1}})
 }
 
-// HostPort returns the server's address for the options host and verify_at.
+// HostPort returns the server's address, for use in a target's "host" and "verify_at" options.
 func (s *LDAP) HostPort() string { return net.JoinHostPort(Host, strconv.Itoa(s.Port)) }
 
 func (s *LDAP) url() string {
@@ -154,8 +156,8 @@ func (s *LDAP) Config() map[string]string {
 	return config
 }
 
-// Account creates an account with these values of userPassword, and returns its DN. policy is
-// LDAPLockout or empty.
+// Account creates an account whose userPassword attribute has the given values, and returns its DN.
+// The policy argument is LDAPLockout or empty.
 func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) string {
 	t.Helper()
 	dn := "cn=" + ldap.EscapeDN(name) + ",o=test"
@@ -164,7 +166,9 @@ func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) stri
 		attributes["pwdPolicySubentry"] = []string{policy}
 	}
 	s.add(t, dn, attributes)
-	for _, value := range values { // the ppolicy overlay accepts only one password per request
+	// add one at a time, because OpenLDAP's password policy module accepts only one password per
+	// request
+	for _, value := range values {
 		r := ldap.NewModifyRequest(dn, nil)
 		r.Add("userPassword", []string{value})
 		must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Modify(r) }))
@@ -212,10 +216,10 @@ func (s *LDAP) Await(t testing.TB, dn string) {
 // Login returns nil if the server accepts the login, and otherwise its error.
 func (s *LDAP) Login(dn, password string) error { return s.LoginFrom(Host, dn, password) }
 
-// LDAPRemote is the source address that simulates the network of jobs.
+// LDAPRemote is the source address that tests use to simulate a login from another machine.
 const LDAPRemote = "127.0.0.2"
 
-// LoginFrom is like Login, but connects from the loopback address from.
+// LoginFrom is like Login, but uses the given loopback address as the source address.
 func (s *LDAP) LoginFrom(from, dn, password string) error {
 	return s.do(from, dn, password, func(*ldap.Conn) error { return nil })
 }

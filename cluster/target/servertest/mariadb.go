@@ -40,8 +40,8 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 	}
 	return newTemplate("mariadb", a, func(t *template) error {
 		t.bin, t.password = daemon, rand.Text()
-		// The server runs this script at every start, so it must be idempotent. It deletes the
-		// users that have no password.
+		// The server runs this script at every start, so it must be idempotent. The script creates
+		// the administrator, and drops the default users, which have no password.
 		first := "SET SESSION sql_log_bin = 0, wsrep_on = 0;\n" +
 			"CREATE OR REPLACE USER 'admin'@'%' IDENTIFIED BY '" + t.password + "';\n" +
 			"GRANT ALL ON *.* TO 'admin'@'%' WITH GRANT OPTION;\n" +
@@ -75,7 +75,7 @@ func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 		}, args...)
 	}, func(port int) error {
 		return s.with(port, func(ctx context.Context, db *sql.DB) error {
-			// a Galera node accepts clients before it serves tables
+			// Query a table, because a Galera node accepts connections before it can serve queries.
 			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv")
 			return err
 		})
@@ -148,12 +148,13 @@ func (s *MariaDB) Try(user, password string, f func(context.Context, *sql.DB) er
 	defer cancel()
 	err = f(ctx, db)
 	for tries := 0; errors.Is(err, mysql.ErrMalformPkt) && tries < 3; tries++ {
-		err = f(ctx, db) // the driver misreads one in 256 of the server's ed25519 challenges
+		err = f(ctx, db) // retry, because the driver misreads one in 256 of the server's ed25519 challenges
 	}
 	return errors.Join(err, db.Close())
 }
 
-// Hold opens a session that stays open, and returns a function that tells whether it still works.
+// Hold logs in and keeps the session open. The returned function returns an error if the session no
+// longer works.
 func (s *MariaDB) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	db, err := s.open(s.Port, user, password)

@@ -9,15 +9,16 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// PgBouncer is a connection pooler. It accepts connections with and without TLS, with the
-// certificate of its PostgreSQL server.
+// PgBouncer is a connection pooler. It accepts both TLS and plaintext connections, and uses the
+// same certificate as its PostgreSQL server.
 type PgBouncer struct {
 	server
 	AuthFile, PIDFile, CertFile, KeyFile string
 }
 
-// StartPgBouncer starts a pooler in front of the server's database postgres. settings are lines of
-// the section [pgbouncer], and users is the content of auth_file.
+// StartPgBouncer starts a pooler in front of the server's "postgres" database. The settings
+// argument holds lines for the [pgbouncer] section, and the users argument is the content of
+// auth_file.
 func (s *Postgres) StartPgBouncer(t testing.TB, settings, users string) *PgBouncer {
 	t.Helper()
 	testenv.Integration(t, "pgbouncer")

@@ -51,8 +51,8 @@ func StartPostgres(t testing.TB) *Postgres {
 	return startPostgres(t, nil)
 }
 
-// StartStandby starts a streaming standby of the server. Both begin with the same data, so the
-// standby replays all that has happened since.
+// StartStandby starts a streaming standby of the server, and waits until it has caught up. Both
+// servers start from the same initial data, so the standby needs no base backup.
 func (s *Postgres) StartStandby(t testing.TB) *Postgres {
 	t.Helper()
 	standby := startPostgres(t, s)
@@ -117,7 +117,8 @@ func (s *Postgres) Config() map[string]string {
 	}
 }
 
-// URL returns a connection string for a user. It asks for TLS, without a check of the certificate.
+// URL returns a connection string for a user. The connection uses TLS, but does not verify the
+// server's certificate.
 func (s *Postgres) URL(user, password, database string) string {
 	return postgresURL(s.Port, user, password, database)
 }
@@ -146,7 +147,7 @@ func (s *Postgres) Exec(t testing.TB, statements ...string) {
 	}
 }
 
-// Query runs a query as the superuser, and returns the first column of the first row as text.
+// Query runs a query as the superuser, and returns the first column of each row as text.
 func (s *Postgres) Query(t testing.TB, sql string, args ...string) []string {
 	t.Helper()
 	var all []string

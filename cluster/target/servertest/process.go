@@ -14,8 +14,9 @@ import (
 )
 
 // supervisorScript is the shell script that starts and stops a server. $1 is the server's
-// directory, $2 the signal that stops it, and the rest its command line. The shell responds to each
-// command with one line, and exits when its input is closed.
+// directory, $2 is the signal that stops the server, and the remaining arguments are the server's
+// command line. The script reads commands from stdin, responds to each with one line, and exits
+// when stdin is closed.
 const supervisorScript = `
 dir=$1 signal=$2; shift 2
 pid=
@@ -31,7 +32,8 @@ stop
 rm -rf -- "$dir"
 `
 
-// process is a server and its supervisor.
+// process is a test server together with the shell process that starts and stops it (see
+// supervisorScript).
 type process struct {
 	dir    string
 	cmd    *exec.Cmd
@@ -39,8 +41,8 @@ type process struct {
 	stdout *bufio.Reader
 }
 
-// supervise starts a supervisor for a directory. It does not start the server, whose command line
-// is command.
+// supervise starts a supervisor shell for the server in dir. The command argument is the server's
+// command line. The server itself is not started until process.start is called.
 func (a account) supervise(dir, signal string, command ...string) (*process, error) {
 	cmd := exec.Command("/bin/sh", append([]string{"-c", supervisorScript, "supervisor", dir, signal}, command...)...)
 	cmd.SysProcAttr = a.attr()
@@ -93,7 +95,7 @@ func (p *process) start(ready func() error) error {
 		case time.Now().After(deadline):
 			return fmt.Errorf("the server is not ready after %v: %w\n%s", timeout, err, p.tail())
 		}
-		time.Sleep(10 * time.Millisecond) // poll, because the server is a separate process
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -115,7 +117,7 @@ func (p *process) log() (string, error) {
 	return string(b), err
 }
 
-// tail returns the last lines of the log, for messages.
+// tail returns the last lines of the server's log, for error messages.
 func (p *process) tail() string {
 	text, err := p.log()
 	if err != nil {
@@ -134,7 +136,7 @@ type server struct {
 	logs    []string // names of further log files, in addition to "log"
 }
 
-// attempts is how many ports launch tries.
+// attempts is the number of ports that the launch method tries before it gives up.
 const attempts = 5
 
 // Stop stops the server. It keeps its data and its port.

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// Proxy is a fault-injecting TCP proxy. It counts the chunks that one side sends, across all
-// connections, and cuts or freezes the connections after a chosen number. A test can thus interrupt
-// a call at each of its responses.
+// Proxy is a fault-injecting TCP proxy. It counts the chunks of data that one side (server or
+// client) sends, across all connections. After a chosen number of chunks, it cuts or freezes the
+// connections. A test can thus interrupt a call at any of the server's responses.
 type Proxy struct {
 	Port     int
 	upstream string
@@ -19,11 +19,12 @@ type Proxy struct {
 	listener net.Listener
 	all      sync.WaitGroup
 
-	mu         sync.Mutex
-	conns      map[net.Conn]bool
-	left       int // chunks to pass before the fault; negative: no limit
-	freeze     bool
-	fromClient bool          // count the client's chunks, not the server's
+	mu     sync.Mutex
+	conns  map[net.Conn]bool
+	left   int // number of data chunks to forward before injecting the fault; negative means never
+	freeze bool
+	// if true, count the chunks that the client sends instead of those that the server sends
+	fromClient bool
 	triggered  chan struct{} // closed when the fault is injected
 	thaw       chan struct{} // closed when frozen connections resume
 	closed     bool
@@ -67,7 +68,7 @@ func startProxy(t testing.TB, port int, from net.Addr) *Proxy {
 		p.mu.Lock()
 		p.closed = true
 		for c := range p.conns {
-			_ = c.Close() // the test has ended, so a close error is harmless
+			_ = c.Close()
 		}
 		p.mu.Unlock()
 		if err := l.Close(); err != nil {
@@ -78,7 +79,7 @@ func startProxy(t testing.TB, port int, from net.Addr) *Proxy {
 	return p
 }
 
-// Config returns a server's configuration, changed to lead through the proxy.
+// Config returns a copy of a target's options, changed to connect through the proxy.
 func (p *Proxy) Config(config map[string]string) map[string]string {
 	through := map[string]string{"port": strconv.Itoa(p.Port)}
 	for k, v := range config {
@@ -89,13 +90,13 @@ func (p *Proxy) Config(config map[string]string) map[string]string {
 	return through
 }
 
-// Cut forwards the server's next n chunks. When another chunk arrives, the proxy closes all
-// connections and the returned channel.
+// Cut makes the proxy forward n more chunks of data from the server, and close all connections when
+// the next chunk arrives. The returned channel is closed at that moment.
 func (p *Proxy) Cut(n int) (met <-chan struct{}) { return p.arm(n, false, false) }
 
-// Freeze forwards the server's next n chunks. The proxy then holds back all data in both
-// directions, and closes the returned channel. The connections to the server stay open even if the
-// client closes its own, as if the client's machine were paused.
+// Freeze makes the proxy forward n more chunks of data from the server. The proxy then holds back
+// all data in both directions, and closes the returned channel. The connections to the server stay
+// open even if the client disconnects, as if the client's machine were paused.
 func (p *Proxy) Freeze(n int) (met <-chan struct{}) { return p.arm(n, true, false) }
 
 // FreezeRequest is like Freeze, but counts the client's chunks. The request that it holds back
@@ -152,7 +153,7 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 	defer p.mu.Unlock()
 	for _, c := range conns {
 		if p.closed {
-			_ = c.Close() // the test has ended, so a close error is harmless
+			_ = c.Close()
 		} else {
 			p.conns[c] = true
 		}
@@ -160,8 +161,9 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 	return !p.closed
 }
 
-// pass reports whether a chunk may be forwarded. It blocks while the connections are frozen. EOF
-// does not count as a chunk.
+// pass reports whether a chunk of data may be forwarded, and blocks while the connections are
+// frozen. The `piece` argument is false for EOF, which is not counted as a chunk. The `asked`
+// argument is true if the client is the sender.
 func (p *Proxy) pass(piece, asked bool) bool {
 	for {
 		p.mu.Lock()
@@ -172,7 +174,7 @@ func (p *Proxy) pass(piece, asked bool) bool {
 				close(p.triggered)
 				if !freeze {
 					for c := range p.conns {
-						_ = c.Close() // the injected fault
+						_ = c.Close() // this is the fault that the Cut method requested
 					}
 					clear(p.conns)
 				}
@@ -208,11 +210,11 @@ func (p *Proxy) copy(to, from net.Conn, asked bool) {
 				break
 			}
 			if c, ok := to.(*net.TCPConn); ok && errors.Is(err, io.EOF) {
-				_ = c.CloseWrite() // the other direction may still carry data
+				_ = c.CloseWrite() // close only this direction, because the other one may still carry data
 				return
 			}
 			break
 		}
 	}
-	_, _ = to.Close(), from.Close() // closes both directions
+	_, _ = to.Close(), from.Close()
 }

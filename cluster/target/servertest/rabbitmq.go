@@ -10,19 +10,19 @@ import (
 	"testing"
 )
 
-// RabbitMQ is a node of a RabbitMQ cluster. Port is that of its management API. A start takes
-// several seconds.
+// RabbitMQ is a node of a RabbitMQ cluster. Port is the port of its management API. Starting a node
+// takes several seconds.
 type RabbitMQ struct {
 	API
 	User, Password string // an administrator's credentials
 
 	amqpPort int
-	mapper   int // port of epmd, through which the nodes of a cluster find each other
+	mapper   int // port of epmd, the Erlang daemon through which RabbitMQ nodes find each other
 	template *template
 }
 
-// rabbitConfig selects a non-default password hashing algorithm, so a client that sends a hash has
-// to name its algorithm.
+// rabbitConfig is the template of a node's configuration file. It selects a non-default password
+// hashing algorithm, so tests fail if a client sends a hash without naming its algorithm.
 const rabbitConfig = `
 listeners.tcp.1 = 127.0.0.1:%d
 management.ssl.ip = 127.0.0.1
@@ -47,7 +47,8 @@ func StartRabbitMQ(t testing.TB) *RabbitMQ {
 	tpl := apiTemplate(t, "rabbitmq-server", "rabbitmq-server", "/usr/lib/rabbitmq/bin")
 	must(t, tpl.write(in(tpl.dir, ".erlang.cookie"), []byte(rand.Text())))
 	must(t, tpl.write(in(tpl.dir, "plugins"), []byte("[rabbitmq_management].\n")))
-	// Without a running epmd, Erlang starts one that outlives the test.
+	// Start epmd (the Erlang port mapper) here. Otherwise Erlang would start its own, which would
+	// keep running after the test.
 	mapper, err := tpl.launch("epmd", "TERM", func(_ string, port int) []string {
 		return []string{"epmd", "-address", Host, "-port", strconv.Itoa(port)}
 	}, func(port int) error {

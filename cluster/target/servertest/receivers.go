@@ -9,15 +9,16 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Receiver is a server that takes log messages over TLS, from clients with a certificate, and
-// appends them to a file.
+// Receiver is a log server for tests. It accepts messages over TLS, requires a client certificate,
+// and appends the messages to a file.
 type Receiver struct {
 	API
 	Cert, Key string // client certificate and private key, in PEM
 }
 
-// StartRsyslog starts rsyslog. config returns its configuration, for a directory with ca.crt,
-// server.crt and server.key. It must write the messages to audit.log in that directory.
+// StartRsyslog starts rsyslog. The config callback returns the rsyslog configuration, given a
+// directory that contains ca.crt, server.crt and server.key. That configuration must write the
+// messages to audit.log in the same directory.
 func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Receiver {
 	t.Helper()
 	testenv.Integration(t, "rsyslog")
@@ -32,8 +33,9 @@ func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Recei
 	})
 }
 
-// StartCollector starts an OpenTelemetry collector with one receiver. kind is otlp, splunk, loki,
-// or https for the webhook receiver. bin is the path of the binary built from tools/collector.
+// StartCollector starts an OpenTelemetry collector with one receiver. The `kind` argument selects
+// the receiver: "otlp", "splunk", "loki", or "https" (the webhook receiver). The `bin` argument is
+// the path of the binary built from tools/collector.
 func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
@@ -66,9 +68,9 @@ func startReceiver(t testing.TB, tpl *template, command func(dir string, port in
 	return s
 }
 
-// listening returns nil if a socket listens on the port. It asks the kernel instead of connecting:
-// after a connection without a TLS handshake, the RELP input of rsyslog 8.2302 sometimes drops the
-// next one.
+// listening returns nil if a socket is listening on the port. It reads /proc/net/tcp, because a
+// test connection would be harmful: after a connection without a TLS handshake, the RELP input of
+// rsyslog 8.2302 sometimes drops the next connection.
 func listening(port int) error {
 	sockets, err := os.ReadFile("/proc/net/tcp")
 	if err == nil && !strings.Contains(string(sockets), fmt.Sprintf(":%04X 00000000:0000 0A ", port)) {

@@ -42,9 +42,9 @@ var redisTemplate = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartRedis starts a server for one test. args are further arguments of redis-server, such as
-// --sentinel. The server has a configuration file, so CONFIG REWRITE makes its role survive a
-// restart.
+// StartRedis starts a server for one test. The args are passed on to redis-server, for example
+// --sentinel. The server has a configuration file, so that CONFIG REWRITE can persist whether it is
+// a primary or a replica.
 func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")
@@ -104,8 +104,8 @@ func (s *Redis) Try(user, password, command string, args ...any) error {
 	})
 }
 
-// Hold opens a connection that stays open, and returns a function that tells whether it still
-// works.
+// Hold logs in and keeps the connection open. The returned function returns an error if the
+// connection no longer works.
 func (s *Redis) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(t.Context(), s.Port, user, password)

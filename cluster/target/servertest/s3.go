@@ -21,15 +21,16 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// S3 is versitygw: an IAM server, and gateways that ask it about keys. Like AWS, it allows two keys
-// for each user. All speak HTTPS. Port, Stop, Start and Log are those of the IAM server.
+// S3 is a test deployment of versitygw, an S3-compatible server. It consists of one IAM server and
+// of S3 gateways, which ask the IAM server to check access keys. Like AWS, it allows two keys per
+// user. All servers use HTTPS. Port, Stop, Start and Log refer to the IAM server.
 type S3 struct {
 	server
 	Gateways []*Gateway
 	Root     AccessKey
 }
 
-// Gateway is an address at which jobs use S3.
+// Gateway is a server that serves the S3 API.
 type Gateway struct{ server }
 
 // AccessKey is a login for S3 and IAM.
@@ -109,8 +110,8 @@ func (s *S3) Config() map[string]string {
 	return map[string]string{"iam": HTTPS(s.Port), "endpoint": strings.Join(endpoints, ","), "ca": s.CA}
 }
 
-// IAM calls an IAM action as root, and returns the XML response. params alternates names and
-// values.
+// IAM calls an IAM action as root, and returns the XML response. The params are pairs of a
+// parameter name and its value.
 func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 	t.Helper()
 	response, err := s.Root.send(s.CA, s.Port, action, params...)
@@ -128,7 +129,8 @@ func (s *S3) User(t testing.TB, name string) AccessKey {
 	return s.Key(t, name)
 }
 
-// AllowRotation lets a user rotate the keys of the users who match a pattern, and no others.
+// AllowRotation gives a user the IAM permissions to rotate the keys of all users whose names match
+// the pattern.
 func (s *S3) AllowRotation(t testing.TB, user, pattern string) {
 	t.Helper()
 	allow := `"Effect": "Allow", "Resource": "arn:aws:iam::*:user/` + pattern + `", `

@@ -8,13 +8,14 @@
 //	db.Stop(t); db.Start(t)                              // the same data on the same port again
 //	strings.Contains(db.Log(t), password)                // the log contains every statement
 //
-// Tests with any server but PostgreSQL are in the integration tier. If a server is not installed,
-// its tests are skipped and name the missing package (see package testenv).
+// Tests that use a server other than PostgreSQL count as integration tests. If a server is not
+// installed, its tests are skipped with a message that names the missing package (see package
+// testenv).
 //
-// A server stops even if the test panics or is killed. It is the child of a shell that reads
-// commands from a pipe, whose other end only the test process holds. When the pipe closes, the
-// shell stops the server and deletes its directory. The shell has its own process group, so that an
-// interrupt at the terminal does not kill it before the test.
+// A server stops even if the test panics or is killed. Each server is the child of a shell that
+// reads commands from a pipe, and only the test process holds the other end of that pipe. When the
+// pipe closes, the shell stops the server and deletes its directory. The shell has its own process
+// group, so that Ctrl-C does not kill it before it can clean up.
 //
 // A server's initial data is created once per test binary, and then copied. So Redis and PostgreSQL
 // start in about 0.1 s, and MariaDB in 0.5 s.
@@ -37,10 +38,11 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Timeout limits each wait. It is long, because machines that run many tests at once are slow.
+// Timeout is the time limit for every wait in this package. It is long, because machines that run
+// many tests at once are slow.
 const Timeout = 60 * time.Second
 
-// All servers listen at Host. Their certificates are valid for Host and Name.
+// All test servers listen on the address Host. Their TLS certificates are valid for both constants.
 const (
 	Host = "127.0.0.1"
 	Name = "localhost"
@@ -53,7 +55,7 @@ func (m missing) Error() string {
 	return m.pkg + " is not installed (Debian: apt-get install " + m.pkg + ")"
 }
 
-// must skips the test if a server is not installed, and fails it on any other error.
+// must skips the test if err says that a server is not installed. Any other error fails the test.
 func must(t testing.TB, err error) {
 	t.Helper()
 	if _, absent := errors.AsType[missing](err); absent {
@@ -64,8 +66,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// program finds a program, in the directories that match the patterns or in PATH. If there are
-// several, it takes the newest version.
+// program returns the path of the named program. It searches the directories that match the
+// patterns, and then PATH. If a pattern matches several versions, it picks the newest.
 func program(pkg, name string, patterns ...string) (string, error) {
 	for _, p := range patterns {
 		if found, err := filepath.Glob(filepath.Join(p, name)); err == nil && len(found) > 0 {
@@ -79,8 +81,9 @@ func program(pkg, name string, patterns ...string) (string, error) {
 	return "", missing{pkg}
 }
 
-// account is the user that a server runs as. That is the user who runs the test. If that is root,
-// which PostgreSQL and MariaDB refuse, it is the user that the package of the server created.
+// account is the OS user that a server runs as, normally the user who runs the test. PostgreSQL and
+// MariaDB do not run as root, so if root runs the test, the server's own system user is used
+// instead.
 type account struct{ uid, gid int }
 
 func accountFor(name string) (account, error) {
@@ -101,7 +104,7 @@ func accountFor(name string) (account, error) {
 	return account{uid, gid}, err
 }
 
-// attr makes a child run as the account, in a process group of its own.
+// attr returns the attributes that run a child process as this OS user, in its own process group.
 func (a account) attr() *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setpgid: true}
 	if os.Getuid() == 0 {
@@ -110,9 +113,9 @@ func (a account) attr() *syscall.SysProcAttr {
 	return attr
 }
 
-// dir creates a directory that the account owns. It may be below /tmp instead of $TMPDIR, because
-// root's $TMPDIR may be inaccessible to other users, and the path of a Unix socket is limited to
-// 107 bytes.
+// dir creates a temporary directory that the account owns. It uses /tmp instead of $TMPDIR in two
+// cases. When running as root, $TMPDIR may be inaccessible to other users. When $TMPDIR is long, a
+// Unix socket in it could exceed the path limit of 107 bytes.
 func (a account) dir(name string) (string, error) {
 	parent := os.TempDir()
 	if os.Getuid() == 0 && parent != "/dev/shm" || len(parent) > 40 {

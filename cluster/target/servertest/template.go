@@ -7,8 +7,9 @@ import (
 	"path/filepath"
 )
 
-// template is the initial data directory of a server. Each server gets a copy of it. A supervisor
-// process without a server deletes the directory when the test binary exits.
+// template is the initial data directory of a server. Each server gets a copy of it. The template
+// has its own supervisor process, which runs no server and only deletes the directory when the test
+// binary exits.
 type template struct {
 	account
 	dir        string
@@ -18,7 +19,8 @@ type template struct {
 	supervisor *process
 }
 
-// newTemplate creates a template with a certificate. fill adds the server's data.
+// newTemplate creates a template directory that contains a TLS certificate. The `fill` callback
+// adds the server's initial data.
 func newTemplate(name string, a account, fill func(*template) error) (*template, error) {
 	dir, err := a.dir(name + "-template")
 	if err != nil {
@@ -80,5 +82,4 @@ func (t *template) launch(
 	return nil, fmt.Errorf("%s: %w", name, last)
 }
 
-// in returns the path of a file in a directory.
 func in(dir, name string) string { return filepath.Join(dir, name) }

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// certificate writes server.crt and server.key into dir, for Host and Name. It returns the CA
-// certificate as PEM.
+// certificate creates a server certificate that is valid for the constants Host and Name, and
+// writes server.crt and server.key into dir. It returns the CA certificate as PEM.
 func (a account) certificate(dir string) (string, error) {
 	now := time.Now()
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

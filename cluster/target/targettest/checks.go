@@ -32,8 +32,9 @@ func Options(t *testing.T, to target.Target, cases map[string]string) {
 	}
 }
 
-// VerifiesCurrent tests a target that calls user-supplied code. The code must be asked to verify
-// a.Old in Stage and in a dry run, but not in a reset. valid is whether the code accepts a.Old.
+// VerifiesCurrent tests a target that calls user-supplied code, such as a webhook. The target must
+// ask that code to verify the secret's current value (a.Old) in Stage and in a dry run, but not if
+// a.Reset is set. The `valid` argument says whether the code accepts that value.
 func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid bool) {
 	t.Helper()
 	a.New = nil
@@ -50,20 +51,20 @@ func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid boo
 	}
 }
 
-// DryRunAndStage stages a value. If refusal is not empty, the dry run and Stage both have to fail
-// with this text.
-func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, refusal string) (err error) {
+// DryRunAndStage runs the target's DryRun and then its Stage. If the `rejection` argument is not
+// empty, both must fail with a message that contains it.
+func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, rejection string) (err error) {
 	t.Helper()
 	a.New = nil
 	found := to.(target.DryRunner).DryRun(t.Context(), *a).Findings
 	if slices.ContainsFunc(found, func(f target.Finding) bool {
-		return f.Result == target.Failed && strings.Contains(f.Text, refusal)
-	}) != (refusal != "") {
-		t.Errorf("the dry run found %v, want the refusal %q", found, refusal)
+		return f.Result == target.Failed && strings.Contains(f.Text, rejection)
+	}) != (rejection != "") {
+		t.Errorf("the dry run found %v, want the rejection %q", found, rejection)
 	}
 	a.New, err = to.Stage(t.Context(), *a)
-	if (err != nil) != (refusal != "") || err != nil && !strings.Contains(err.Error(), refusal) {
-		t.Fatalf("stage: %v, want the refusal %q", err, refusal)
+	if (err != nil) != (rejection != "") || err != nil && !strings.Contains(err.Error(), rejection) {
+		t.Fatalf("stage: %v, want the rejection %q", err, rejection)
 	}
 	return err
 }

@@ -19,7 +19,8 @@ func Login(username, password string) target.Value {
 	return target.Value{"username": secret.Copy([]byte(username)), "password": secret.Copy([]byte(password))}
 }
 
-// With sets options in config, and returns it. pairs alternates names and values.
+// With sets options in config and returns config. The `pairs` argument lists each option's name
+// followed by its value.
 func With(config map[string]string, pairs ...string) map[string]string {
 	for i := 0; i < len(pairs); i += 2 {
 		config[pairs[i]] = pairs[i+1]
@@ -35,7 +36,8 @@ func NextID() int64 { return lastID.Add(1) }
 // HostileName returns a unique account name that must be quoted in SQL.
 func HostileName() string { return fmt.Sprintf(`train "%d'\`, NextID()) }
 
-// Certificate returns the certificate of a test server in PEM, for option ca.
+// Certificate returns the PEM-encoded certificate of a test server, for use as a target's "ca"
+// option.
 func Certificate(s *httptest.Server) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }

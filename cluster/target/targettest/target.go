@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Subject is an account whose value a target rotates.
+// Subject is the rotation target under test, together with a server account whose credentials the
+// target rotates.
 type Subject struct {
 	Kind   string
 	Target target.Target
@@ -23,33 +24,36 @@ type Subject struct {
 	Login  func(target.Value) error // logs in to the server directly, bypassing the target
 	Server Server
 
-	Overlap bool // the old value stays valid until it is retired
-	// Through returns config, changed to connect to another port. If Through is nil, the tests set
-	// the "port" option.
+	Overlap bool // whether the old credentials stay valid until Retire is called
+	// Through returns config, changed to connect to the given port, where a test proxy listens. If
+	// Through is nil, the tests set the "port" option.
 	Through func(config map[string]string, port int) map[string]string
 
-	// the target changes a real server, so Login rejects invalid values and Fence rolls an attempt
-	// back
+	// External is set if the target changes credentials on a real server. The tests then expect
+	// Login to reject invalid credentials, and expect Target.Fence to roll back an unfinished
+	// rotation.
 	External bool
-	// inject faults at every Stride-th response (integration tier); at every response if 0 or with
-	// HIZO_TEST_ALL=1
+	// Stride makes the integration tests inject a fault only at every Stride-th server response. If
+	// it is 0, or with HIZO_TEST_ALL=1, they inject a fault at every response.
 	Stride int
 
-	// Sessionless is set if the server has no sessions that Fence could terminate. A request in
-	// flight may then take effect after Fence.
+	// Sessionless is set if the server has no sessions. Target.Fence aborts a rotation by
+	// terminating its sessions, so on such a server a request in flight may still take effect after
+	// Fence.
 	Sessionless bool
-	// ServerGenerates is set if the server generates the value in Stage. The value is valid from
-	// then on, and Apply need not call the server.
+	// ServerGenerates is set if the server itself generates the new credentials during
+	// Target.Stage. They are valid from then on, so Target.Apply need not call the server.
 	ServerGenerates bool
-	// Count returns how many values the account has at the server. With ServerGenerates it reveals
-	// values whose responses were lost. It may be nil.
+	// Count returns how many credentials the account has on the server. If ServerGenerates is set,
+	// the tests use Count to detect orphaned credentials: the server generated them, but its
+	// response was lost. Count may be nil.
 	Count func(testing.TB) int
 }
 
-// Target tests a rotation target. start returns a new account for each test, on the same server or
-// on another one.
+// Target runs the conformance tests for a rotation target. The start function must return a new
+// account for each test. The accounts may share a server.
 func Target(t *testing.T, start func(*testing.T) Subject) {
-	like := start(t) // sample subject, which determines the tests that apply
+	like := start(t) // this subject is used only to decide which tests apply
 	proxied, admin := like.Server.reached(), like.Admin != nil
 	for _, test := range []struct {
 		name    string
@@ -61,7 +65,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 		{"calls at the same time", together, true},
 		{"first value", first, admin || !like.External},
 		{"late calls change nothing", late, true},
-		{"given up", givenUp, true},
+		{"abandoned", abandoned, true},
 		{"responses lost in stage", lostInStage, proxied && like.ServerGenerates},
 		{"responses lost in apply", lost(applying), proxied},
 		{"responses lost in retire", lost(retiring), proxied},
@@ -85,7 +89,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 	}
 }
 
-// through returns the configuration, changed to lead through a proxy.
+// through returns config, changed to connect through the proxy p.
 func (s Subject) through(config map[string]string, p *servertest.Proxy) map[string]string {
 	if s.Through != nil {
 		return s.Through(config, p.Port)
@@ -99,7 +103,7 @@ type rotationTest struct {
 	leakDetector
 }
 
-// attempt begins a rotation and stages its new value.
+// attempt begins a rotation attempt and calls Stage to generate the new value.
 func (x *rotationTest) attempt(t *testing.T, old target.Value) target.Attempt {
 	t.Helper()
 	a := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin, Old: old}
@@ -127,7 +131,8 @@ var (
 	retire = step{"retire", target.Target.Retire}
 	fence  = step{"fence", target.Target.Fence}
 
-	// stage discards the value that Stage returns, like a leader whose commit is lost.
+	// stage calls Stage and discards the value, to simulate a leader that fails before it commits
+	// the result.
 	stage = step{"stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
 		a.New = nil
 		_, err := to.Stage(ctx, a)
@@ -166,18 +171,19 @@ func (x *rotationTest) valid(t *testing.T, what string, v target.Value) {
 	}
 }
 
-func (x *rotationTest) refused(t *testing.T, what string, v target.Value) {
+func (x *rotationTest) rejected(t *testing.T, what string, v target.Value) {
 	t.Helper()
 	if x.External && v != nil && x.Login(v) == nil {
 		t.Fatalf("%s still logs in", what)
 	}
 }
 
-// notApplied checks that a staged value is not valid yet, unless the server generated it.
+// notApplied checks that the server rejects the attempt's new value before Apply. The check is
+// skipped if the server generated the value, which is then valid at once.
 func (x *rotationTest) notApplied(t *testing.T, a target.Attempt) {
 	t.Helper()
 	if !x.ServerGenerates {
-		x.refused(t, "a staged value", a.New)
+		x.rejected(t, "a staged value", a.New)
 	}
 }
 
@@ -201,7 +207,7 @@ func rotates(t *testing.T, x *rotationTest) {
 		}
 		x.do(t, a, retire)
 		x.valid(t, "the new value, after retire", a.New)
-		x.refused(t, "the old value, after retire", old)
+		x.rejected(t, "the old value, after retire", old)
 		x.do(t, target.Attempt{ID: a.ID, Config: a.Config, Admin: a.Admin, New: a.New}, verify)
 		old = a.New
 	}
@@ -211,11 +217,12 @@ func twice(t *testing.T, x *rotationTest) {
 	a := x.attempt(t, x.First)
 	x.do(t, a, apply, apply, verify, apply, verify, verify, retire, retire)
 	x.valid(t, "the new value", a.New)
-	x.refused(t, "the old value", x.First)
-	// Repeat the calls, as a new leader does if their results were not committed.
+	x.rejected(t, "the old value", x.First)
+	// Repeat the calls, as a new leader would if the previous leader failed before it committed
+	// their results.
 	x.do(t, a, verify, retire)
 	x.valid(t, "the new value", a.New)
-	x.refused(t, "the old value", x.First)
+	x.rejected(t, "the old value", x.First)
 }
 
 func together(t *testing.T, x *rotationTest) {
@@ -231,10 +238,10 @@ func together(t *testing.T, x *rotationTest) {
 		x.do(t, a, s)
 		x.valid(t, "the new value, after "+s.name, a.New)
 	}
-	x.refused(t, "the old value", x.First)
+	x.rejected(t, "the old value", x.First)
 }
 
-// first rotates a secret that has no version yet.
+// first tests the first rotation of a secret, when there is no old value.
 func first(t *testing.T, x *rotationTest) {
 	config := make(map[string]string)
 	for k, v := range x.Config {
@@ -249,7 +256,8 @@ func first(t *testing.T, x *rotationTest) {
 	x.valid(t, "the first value", a.New)
 }
 
-// late repeats the calls of an attempt after a later attempt, as a paused leader would.
+// late tests that delayed calls from an earlier rotation do not break a later rotation. A former
+// leader can send such calls when its process resumes after a pause.
 func late(t *testing.T, x *rotationTest) {
 	one := x.attempt(t, x.First)
 	x.do(t, one, apply, verify, retire)
@@ -260,12 +268,12 @@ func late(t *testing.T, x *rotationTest) {
 		x.valid(t, "the newest value, after a late "+s.name, two.New)
 	}
 	x.do(t, two, retire)
-	x.refused(t, "the value between, after retire", one.New)
+	x.rejected(t, "the value between, after retire", one.New)
 	for _, s := range []step{apply, retire, apply} {
 		_ = x.try(t, s, one, callTimeout)
 		x.valid(t, "the newest value, after a late "+s.name, two.New)
-		x.refused(t, "the value between, after a late "+s.name, one.New)
-		x.refused(t, "the first value, after a late "+s.name, x.First)
+		x.rejected(t, "the value between, after a late "+s.name, one.New)
+		x.rejected(t, "the first value, after a late "+s.name, x.First)
 	}
 	three := x.attempt(t, two.New)
 	x.do(t, three, apply, verify)
@@ -276,34 +284,35 @@ func late(t *testing.T, x *rotationTest) {
 	x.valid(t, "the third value", three.New)
 	x.do(t, three, retire)
 	x.valid(t, "the third value", three.New)
-	x.refused(t, "the second value", two.New)
+	x.rejected(t, "the second value", two.New)
 }
 
-// givenUp aborts an attempt after each step that precedes the promotion of the new value.
-func givenUp(t *testing.T, x *rotationTest) {
+// abandoned tests aborting a rotation with Fence after each of Stage, Apply and Verify.
+func abandoned(t *testing.T, x *rotationTest) {
 	for _, steps := range [][]step{{}, {apply}, {apply, verify}} {
 		a := x.attempt(t, x.First)
 		x.do(t, a, steps...)
 		x.do(t, a, fence, fence)
 		x.valid(t, "the old value, after fence", x.First)
-		x.refused(t, "a value that was given up", a.New)
+		x.rejected(t, "a value that was abandoned", a.New)
 		if x.External {
 			if err := x.try(t, verify, a, callTimeout); err == nil || !errors.Is(err, target.ErrPermanent) {
-				t.Fatalf("verify of a value that was given up: %v", err)
+				t.Fatalf("verify of a value that was abandoned: %v", err)
 			}
 			x.do(t, target.Attempt{ID: a.ID, Config: a.Config, Admin: a.Admin, New: x.First}, verify)
 		}
-		_ = x.try(t, apply, a, callTimeout) // a delayed Apply
+		// simulate an Apply call that arrives after the rotation was aborted
+		_ = x.try(t, apply, a, callTimeout)
 		x.valid(t, "the old value, after a late apply", x.First)
 		b := x.attempt(t, x.First)
 		x.do(t, b, apply, verify, fence)
 	}
 	bare := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin, Old: x.First}
-	x.do(t, bare, fence) // Fence must work before anything was staged
+	x.do(t, bare, fence) // Fence must succeed even if Stage was never called
 	a := x.attempt(t, x.First)
 	x.do(t, a, apply, verify, retire)
 	x.valid(t, "the next value", a.New)
-	x.refused(t, "the old value", x.First)
+	x.rejected(t, "the old value", x.First)
 }
 
 // losing is a test scenario for lost responses. It consists of a call that changes the server, the
@@ -320,11 +329,11 @@ var (
 	}
 	retiring = losing{retire, []step{apply, verify}, func(t *testing.T, x *rotationTest, a target.Attempt) {
 		x.valid(t, "the new value", a.New)
-		x.refused(t, "the old value", a.Old)
+		x.rejected(t, "the old value", a.Old)
 	}}
 	fencing = losing{fence, []step{apply}, func(t *testing.T, x *rotationTest, a target.Attempt) {
 		x.valid(t, "the old value", a.Old)
-		x.refused(t, "the value that was given up", a.New)
+		x.rejected(t, "the value that was abandoned", a.New)
 	}}
 )
 
@@ -353,7 +362,7 @@ func lost(l losing) func(*testing.T, *rotationTest) {
 			if l.call.name != fence.name {
 				x.do(t, a, verify, retire)
 				x.valid(t, "the new value", a.New)
-				x.refused(t, "the old value", a.Old)
+				x.rejected(t, "the old value", a.Old)
 				old = a.New
 			}
 			return met
@@ -361,8 +370,8 @@ func lost(l losing) func(*testing.T, *rotationTest) {
 	}
 }
 
-// lostInStage cuts the connection at each response to Stage in turn. The next attempt must leave no
-// orphaned value.
+// lostInStage calls Stage repeatedly, and cuts the connection at a different server response each
+// time. It checks that the next rotation leaves no unused credentials on the server.
 func lostInStage(t *testing.T, x *rotationTest) {
 	old := x.First
 	forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
@@ -380,7 +389,7 @@ func lostInStage(t *testing.T, x *rotationTest) {
 		a := x.attempt(t, old)
 		x.do(t, a, apply, verify, retire)
 		x.valid(t, "the new value", a.New)
-		x.refused(t, "the old value", old)
+		x.rejected(t, "the old value", old)
 		if x.Count != nil && x.Count(t) != 1 {
 			t.Fatalf("response %d lost: the account has %d values after the next rotation", n, x.Count(t))
 		}
@@ -389,8 +398,8 @@ func lostInStage(t *testing.T, x *rotationTest) {
 	})
 }
 
-// frozen freezes a caller at each response of the server in turn, with open connections. Meanwhile
-// another caller finishes the rotation.
+// frozen freezes the connection of an Apply call at each server response in turn, and leaves the
+// connection open. It checks that a second caller can finish the rotation in the meantime.
 func frozen(t *testing.T, x *rotationTest) {
 	freezing(t, x, (*servertest.Proxy).Freeze, func(t *testing.T, a target.Attempt, thaw func()) target.Value {
 		x.do(t, a, apply, verify)
@@ -401,8 +410,8 @@ func frozen(t *testing.T, x *rotationTest) {
 	})
 }
 
-// fencedOff freezes a caller at each response and at each request in turn. Meanwhile another caller
-// aborts the attempt.
+// fencedOff freezes the connection of an Apply call at each response and at each request in turn.
+// It checks that a second caller can abort the attempt in the meantime.
 func fencedOff(t *testing.T, x *rotationTest) {
 	old := givingUp(t, x, (*servertest.Proxy).Freeze)
 	x.First = old
@@ -416,7 +425,7 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 		x.do(t, a, fence)
 		thaw()
 		x.valid(t, "the old value", a.Old)
-		x.refused(t, "the value that was given up", a.New)
+		x.rejected(t, "the value that was abandoned", a.New)
 		b := x.attempt(t, a.Old)
 		x.do(t, b, apply, verify, retire)
 		x.valid(t, "the next value", b.New)
@@ -424,9 +433,9 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 	})
 }
 
-// freezing freezes the connection of an Apply call at each server response in turn. While it is
-// frozen, freezing calls the function meanwhile, which returns the value that must be valid
-// afterward.
+// freezing freezes the connection of an Apply call at each server response in turn. While the
+// connection is frozen, it calls the `meanwhile` callback, which returns the value that must be
+// valid afterward.
 func freezing(
 	t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value,
 ) target.Value {
@@ -438,7 +447,9 @@ func freezing(
 		frozen := freeze(proxy, n)
 		err := x.recordError(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
 		met := isClosed(frozen)
-		if err != nil { // err is nil if only the disconnect was frozen, because the target does not wait for it
+		// Apply can succeed despite the frozen connection. That happens if only the final
+		// disconnect was blocked, because Apply does not wait for it.
+		if err != nil {
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at response %d: %v", n, err)
 			}
@@ -465,7 +476,7 @@ func wrongAdmin(t *testing.T, x *rotationTest) {
 	x.addSecret(wrong.Admin)
 	for _, s := range []step{x.validatingStep(), retire, fence} {
 		if s.name == retire.name && !x.Overlap {
-			continue // without overlap, Retire has no old value to revoke
+			continue // the server holds only one value at a time, so Retire has nothing to revoke
 		}
 		err := x.try(t, s, wrong, callTimeout)
 		if err == nil || errors.Is(err, target.ErrPermanent) {
@@ -503,5 +514,5 @@ func down(t *testing.T, x *rotationTest) {
 	}
 	x.do(t, a, apply, verify, retire)
 	x.valid(t, "the new value", a.New)
-	x.refused(t, "the old value", x.First)
+	x.rejected(t, "the old value", x.First)
 }

@@ -37,20 +37,21 @@ type Server struct {
 
 func (s Server) reached() bool { return s.Port != 0 }
 
-// callTimeout bounds every call.
+// callTimeout is the timeout of each call to the implementation under test.
 const callTimeout = servertest.Timeout
 
-// maxResponses is the number of responses after which a test gives up.
+// maxResponses is the maximum number of server responses at which a test injects a fault.
 const maxResponses = 100
 
-// leakDetector remembers secret values, and the errors that must not contain them.
+// leakDetector collects secret values and error messages, to check that no message contains a
+// secret.
 type leakDetector struct {
 	mu     sync.Mutex
 	values []secret.Bytes
 	errors []string
 }
 
-// addSecret remembers the password of a value.
+// addSecret records the fields of v, except the username, as secrets that must not leak.
 func (w *leakDetector) addSecret(v target.Value) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -71,7 +72,8 @@ func (w *leakDetector) recordError(err error) error {
 	return err
 }
 
-// check fails the test if an error or the server's log contains a value, in any usual encoding.
+// check fails the test if a recorded error or the server's log contains a secret value, in
+// plaintext or in a common encoding.
 func (w *leakDetector) check(t testing.TB, log func(testing.TB) string) {
 	t.Helper()
 	w.mu.Lock()
@@ -103,7 +105,7 @@ func within(t testing.TB, d time.Duration, call func(context.Context) error) err
 	return call(ctx)
 }
 
-// until runs call, and cancels its context when the channel moment is closed.
+// until runs call, and cancels its context when the `moment` channel is closed.
 func until(t testing.TB, moment <-chan struct{}, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
@@ -132,9 +134,9 @@ func isClosed(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// forEachResponse calls round with increasing n, once for each server response to test. round must
-// make a call through the proxy, inject a fault after n responses, and return false if the call
-// finished before the fault.
+// forEachResponse calls the `round` callback once for each server response to test, with increasing
+// n. The callback must call the server through the proxy and inject a fault after n responses. The
+// callback returns false if the server call finished before the fault was injected.
 func forEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0
@@ -153,8 +155,8 @@ func forEachResponse(t *testing.T, server Server, stride int, round func(p *serv
 	t.Fatalf("the call did not succeed within %d responses", maxResponses)
 }
 
-// checkTargetError fails the test unless the error is a *target.Error, which can be stored and
-// shown.
+// checkTargetError fails the test unless err is a well-formed *target.Error, the error type that is
+// safe to store and to show to users.
 func checkTargetError(t testing.TB, err error, kind string) {
 	t.Helper()
 	e, ok := errors.AsType[*target.Error](err)

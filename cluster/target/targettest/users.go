@@ -25,12 +25,12 @@ type UsersSubject struct {
 	Login func(name, password string) error // logs in to the server
 	Use   func(name, password string) error // runs an operation that the configured privileges allow
 	Known func(testing.TB, string) bool     // reports whether the user exists on the server
-	// Hold opens a session that stays open, and returns a function that tells whether it still
-	// works.
+	// Hold opens a session as the given user and keeps it open. The returned function fails if the
+	// session no longer works.
 	Hold func(t testing.TB, name, password string) func() error
 
-	ServerExpires bool // the server itself rejects expired users
-	Renews        bool // Renew updates the user on the server, so it fails if the user is missing
+	ServerExpires bool // whether the server itself rejects expired users
+	Renews        bool // whether Users.Renew updates the user on the server, and so fails for a missing user
 	Stride        int  // see Subject.Stride
 }
 
@@ -44,7 +44,7 @@ func Users(t *testing.T, start func(*testing.T) UsersSubject) {
 		{"drops what is in use", dropsUsed},
 		{"time over", timeOver},
 		{"renews", renews},
-		{"refuses", refuses},
+		{"rejects", rejects},
 		{"responses lost in create", lostInCreate},
 		{"responses lost in drop", lostInDrop},
 		{"a frozen create is overtaken", overtaken},
@@ -202,7 +202,7 @@ func renews(t *testing.T, m *usersTest) {
 	m.gone(t, "dropped", u)
 }
 
-func refuses(t *testing.T, m *usersTest) {
+func rejects(t *testing.T, m *usersTest) {
 	for _, name := range []string{
 		"", `x"y`, "x y", "x`y", "x'; DROP ROLE postgres; --", "über", string(make([]byte, 64)),
 	} {
@@ -275,8 +275,8 @@ func (m *usersTest) losing(t *testing.T, a act, before []act, after func(target.
 	})
 }
 
-// overtaken freezes a Create at each response and at each request in turn. Meanwhile another caller
-// drops the user.
+// overtaken tests dropping a user while the Create call for that user is stalled. It stalls Create
+// at each server response and at each request in turn.
 func overtaken(t *testing.T, m *usersTest) {
 	m.overtake(t, (*servertest.Proxy).Freeze)
 	m.overtake(t, (*servertest.Proxy).FreezeRequest)
@@ -291,7 +291,9 @@ func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 		frozen := freeze(proxy, n)
 		err := m.recordError(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
 		met := isClosed(frozen)
-		if err != nil { // err is nil if only the disconnect was frozen, because Create does not wait for it
+		// Create can succeed despite the frozen connection. That happens if only the final
+		// disconnect was blocked, because Create does not wait for it.
+		if err != nil {
 			checkTargetError(t, err, m.Kind)
 			if !met {
 				t.Fatal(err)

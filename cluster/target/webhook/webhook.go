@@ -1,7 +1,7 @@
-// Package webhook rotates a value through a user-supplied service. It sends one HTTPS POST per
-// step, signed with a shared key (target.SignRequest). The service must follow the contract of
-// target.Target. A request that may have been lost is sent again unchanged. Only the response's
-// status code matters:
+// Package webhook rotates a secret by calling a user-supplied service. It sends one HTTPS POST per
+// rotation step, signed with a shared key (target.SignRequest). The service must follow the
+// contract of target.Target. A request that may have been lost is sent again unchanged. Only the
+// response's status code matters:
 //
 //	2xx                  done
 //	401, 403             try again: the key may be rotating too
@@ -81,8 +81,8 @@ func readOptions(config map[string]string) (options, error) {
 	return c, o.Err()
 }
 
-// Check also rejects an IP address that the guard blocks. Host names are checked when a request is
-// sent.
+// Check validates the options. It rejects a URL with an IP address that the network guard
+// (target.Guard) blocks. Host names are checked later, when a request is sent.
 func (w rotator) Check(config map[string]string) error {
 	c, err := readOptions(config)
 	if err != nil {
@@ -134,7 +134,7 @@ type requestBody struct {
 	Vault   string            `json:"vault"`
 	Path    string            `json:"path"`
 	New     map[string][]byte `json:"new,omitempty"`
-	Old     map[string][]byte `json:"old,omitempty"` // with send_old=yes
+	Old     map[string][]byte `json:"old,omitempty"` // sent only if the send_old option is "yes"
 }
 
 var keyIDText = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,64}$`)
@@ -169,7 +169,7 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, c.url.String(), bytes.NewReader(body))
 	if err != nil {
-		return s.Permanent("option url does not make a request")
+		return s.Permanent("cannot build a request from option url")
 	}
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("User-Agent", "hizo")

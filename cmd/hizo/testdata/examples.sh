@@ -40,6 +40,25 @@ as_cron() {
   grep '^[0-9*]' "$1" | cut -d' ' -f6- | (cd && env -i HOME="$HOME" PATH=/usr/bin:/bin "${variables[@]}" sh -e)
 }
 
+# Puts a hizo on PATH that runs as root of a user namespace, in a root directory with an empty /etc/slurm.
+sandbox_hizo() {
+  mkdir -p "$GIVEN/sandbox/root"
+  cat >"$GIVEN/sandbox/hizo" <<EOF
+#!/usr/bin/env -S unshare -rm sh -e
+cd '$GIVEN/sandbox/root'
+mount -t tmpfs -o mode=755 root .
+cd "\$PWD"
+mkdir -p etc/slurm tmp
+for dir in /usr /lib /lib64 /dev /proc; do
+  [ ! -e \$dir ] || { mkdir .\$dir; mount --rbind \$dir .\$dir; }
+done
+install -m 755 '$(command -v hizo)' "\$HIZO_CACERT" .
+HIZO_CACERT=/ca.pem exec chroot . /hizo "\$@"
+EOF
+  chmod +x "$GIVEN/sandbox/hizo"
+  PATH=$GIVEN/sandbox:$PATH
+}
+
 # Fills $HIZO_RELEASE with the real install.sh, and an archive whose hizo starts the program of the test.
 release() (
   cd "$GIVEN/release"
@@ -74,7 +93,7 @@ containers() {
 
 # before COMMAND: prepares the examples in the help of a command.
 before() {
-  HIZO_TOKEN_FILE=$GIVEN/engineer HIZO_CACERT=$GIVEN/ca.pem HIZO_ADDRS=$CLUSTER_ADDRS
+  HIZO_TOKEN_FILE=$GIVEN/engineer HIZO_CACERT=$GIVEN/ca.pem HIZO_ADDRS=$CLUSTER_ADDRS PATH=${PATH#"$GIVEN/sandbox:"}
   # The examples that need key shares use a second cluster, which the example of `cluster init` creates.
   case $1 in
     'cluster init' | 'cluster join-token' | 'cluster recover-access' | 'cluster seal' | 'cluster unseal' | operator*)
@@ -93,7 +112,7 @@ before() {
       echo n2 | sha256sum | cut -c-64 >identity-of-n2
       ;;
     'operator approve-access') RECOVERY_ID=$(hizo cluster recover-access --json | jq -r .id) ;;
-    'operator shares') hizo cluster rotate operator-shares ;;
+    'operator shares') hizo cluster rotate key-holder-shares ;;
     'lease renew') HIZO_TOKEN_FILE=~/train.token ;;
     'audit sink confirm')
       CHANGE_ID=$(hizo audit sink list --json | jq -r '.changes[0].id')
@@ -129,8 +148,8 @@ before() {
       LEASE_ID=$(hizo lease list --role ml/trainer --json | grep -o '[0-9a-f]\{32\}' | sed -n 1p)
       ;;
     'pipeline reencrypt')
-      hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.pub --from key.txt >key.seal
-      echo "API_KEY=$(cat key.seal)" >job.env
+      hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.pub --from key.txt >key.enc
+      echo "API_KEY=$(cat key.enc)" >job.env
       ;;
     'auth id-token publish') HIZO_TOKEN_FILE=~/train.token ;;
     'user disable')
@@ -144,7 +163,7 @@ before() {
       PGPASSWORD=
       ;;
     run)
-      hizo pipeline env set ml/train API_KEY=@key.seal
+      hizo pipeline env set ml/train API_KEY=@key.enc
       HIZO_TOKEN_FILE=~/train.token
       ;;
     agent)
@@ -152,6 +171,7 @@ before() {
       HIZO_TOKEN_FILE=~/train.token
       ;;
     'integration s3-credentials') hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret ;;
+    'integration slurm setup') sandbox_hizo ;;
     'backup verify') cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
   esac
 }

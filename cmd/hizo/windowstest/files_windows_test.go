@@ -33,7 +33,7 @@ func TestModesAreNotChecked(t *testing.T) {
 	}
 	inNewFolder(t)
 	check(os.WriteFile("bootstrap", []byte("?"), 0o600))
-	expect(t, hizo("cluster init --bootstrap bootstrap --operator x --threshold 1 --out init"), 1,
+	expect(t, hizo("cluster init --bootstrap bootstrap --key-holder x --threshold 1 --out init"), 1,
 		"not of the form that a node writes")
 }
 

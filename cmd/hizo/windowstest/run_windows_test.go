@@ -92,7 +92,7 @@ func TestCaseOfNames(t *testing.T) {
 	}
 }
 
-func TestUnsupportedIsRefused(t *testing.T) {
+func TestUnsupportedIsRejected(t *testing.T) {
 	expect(t, run("--mask", self, "job", "args"), 1, "not work on Windows")
 	expect(t, run("--watch", self, "job", "args"), 1, "not work on Windows")
 	expect(t, hizo("agent --config agent.yaml"), 1, "not run on Windows")

@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// The linker sets these for a release (deploy/release/build.sh), because Go's own build information
-// differs between clones of one commit.
+// release and commit are set by the linker in release builds (deploy/release/build.sh). Releases do
+// not use Go's own build information, because it can differ between two clones of the same commit.
 var release, commit string
 
-// Version returns the name of the release, or else the version that Go derived from the repository,
-// or else "devel".
+// Version returns the name of the release. Outside release builds, it returns the module version
+// from Go's build information, or "devel" if there is none.
 func Version() string {
 	if release != "" {
 		return release

@@ -1,4 +1,5 @@
-// Package atomicfile replaces files atomically, and creates files that are private from the start.
+// Package atomicfile replaces files atomically, and creates files that other users can never open,
+// not even briefly.
 package atomicfile
 
 import (

@@ -11,8 +11,8 @@ import (
 )
 
 // Create opens a new file for reading and writing. It fails if the path exists. Windows has no file
-// modes: if mode grants nothing to group and others, only this user and the system get access.
-// Otherwise the file inherits the ACL of its directory.
+// modes, so mode selects an ACL. If mode grants nothing to group and others, only this user and the
+// system account get access. Otherwise the file inherits the ACL of its directory.
 func Create(path string, mode os.FileMode) (*os.File, error) {
 	if mode&0o077 != 0 {
 		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
@@ -30,7 +30,7 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 	return os.NewFile(uintptr(h), path), nil
 }
 
-// Mkdir creates a directory whose content only this user and the system can reach. It fails if the
+// Mkdir creates a directory that only this user and the system account can access. It fails if the
 // path exists.
 func Mkdir(path string) error {
 	name, attributes, err := private(path, "OICI") // OICI: files and subdirectories inherit the ACL entries
@@ -43,9 +43,10 @@ func Mkdir(path string) error {
 	return nil
 }
 
-// private returns path in the form that system calls need, and an ACL that inherits nothing (P) and
-// gives full access (FA) to this user and the system (SY). The notation is Microsoft's SDDL. The
-// flags argument sets the inheritance flags of both ACL entries.
+// private returns path as UTF-16, and security attributes that give access only to this user and
+// the system. The ACL is written in Microsoft's SDDL notation: P blocks inherited entries, FA is
+// full access, and SY is the system account. The flags argument sets the inheritance flags of both
+// ACL entries.
 func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	user, err := windows.GetCurrentProcessToken().GetTokenUser()
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package pagetest is a test kit that checks the commands in the documentation against a program's
-// grammar.
+// Package pagetest lets tests check that the commands and flags shown in the documentation exist in
+// the program.
 package pagetest
 
 import (
@@ -50,8 +50,9 @@ var (
 	plain  = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
 )
 
-// Check returns the number of invocations of the program in the code of a Markdown text, and the
-// mistakes in those invocations. Arguments may be missing or be placeholders.
+// Check finds the invocations of the program in the code blocks and code spans of a Markdown text.
+// It returns the number of invocations, and the mistakes in them. An invocation may omit arguments
+// or contain placeholders.
 func Check(text string, program *kong.Node) (calls int, mistakes []string) {
 	call := regexp.MustCompile("(?:^\\s*(?:- )?|[$|;&=] |\\$\\(|`| -- |\\b(?:run:|do|until|exec|sudo|root@\\S+) )(?:bin/)?" + program.Name + " ")
 	fenced := false

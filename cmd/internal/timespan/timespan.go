@@ -12,8 +12,9 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Parse parses whole weeks, then whole days, then anything that time.ParseDuration accepts: 2w,
-// 30d, 1d12h, 90m. A day has 24 hours. It rejects negative durations and those over 292 years.
+// Parse parses a duration such as 2w, 30d, 1d12h or 90m. It accepts the syntax of
+// time.ParseDuration, optionally preceded by whole weeks (w) and then whole days (d). A day has 24
+// hours. Negative durations and those over 292 years are rejected.
 func Parse(text string) (time.Duration, error) {
 	mistake := fmt.Errorf("%q is not a duration: write 30d, 12h or 90m", text)
 	days, rest := uint64(0), text

@@ -4,9 +4,10 @@
 //	vendor's certificate ─signs→ endorsement key (EK) ─same TPM→ attestation key (AK)
 //	AK ─certifies→ identity key, wrapping key
 //
-// The prover sends Evidence for the verifier's nonce. That proves the first and the last link. For
-// the link between them, the verifier encrypts a secret to the EK and the name of the AK. A TPM can
-// decrypt the secret only if it holds both keys (TPM 2.0 Library, Part 1, "Credential Protection").
+// The prover sends Evidence for the verifier's nonce. The Evidence proves that the vendor certified
+// the EK, and that the AK certified the node's keys. To prove that the EK and the AK are in the
+// same TPM, the verifier then encrypts a secret to the EK and the name of the AK. A TPM can decrypt
+// the secret only if it holds both keys (TPM 2.0 Library, Part 1, "Credential Protection").
 //
 // Neither side stores anything, so an interrupted attestation is simply restarted.
 package attest
@@ -23,30 +24,33 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Prover is a seal in a TPM, or a connection to a node that has one.
+// Prover produces the attestation of a node's keys. It is implemented by a TPM-backed seal, and by
+// a connection to a node that has such a seal.
 type Prover interface {
 	// Certify returns the TPM's signed statements about the node's keys. It returns
-	// ErrNoCertificate, an error if nonce is longer than 32 bytes, and the errors of the device or
-	// the connection.
+	// ErrNoCertificate if the TPM has no endorsement key certificate, and an error if nonce is
+	// longer than 32 bytes. It passes on errors from the device or the connection.
 	Certify(ctx context.Context, nonce []byte) (Evidence, error)
-	// Activate decrypts the secret in c. It returns ErrNoCertificate, an error if c is for another
-	// TPM or attestation key, and the errors of the device or the connection.
+	// Activate decrypts the secret in c. It returns ErrNoCertificate if the TPM has no endorsement
+	// key certificate, and an error if c is for another TPM or attestation key. It passes on errors
+	// from the device or the connection.
 	Activate(ctx context.Context, c Credential) ([]byte, error)
 }
 
-// Evidence holds a TPM's signed statements about a node's keys. Nothing in it is secret. The
-// structures are those of the TPM 2.0 Library, Part 2, and each names its algorithms.
+// Evidence holds a TPM's signed statements about a node's keys. Nothing in it is secret. Its fields
+// hold structures defined in the TPM 2.0 Library, Part 2, each of which names the algorithms that
+// it uses.
 type Evidence struct {
 	Certificate        []byte // endorsement key certificate, in DER
-	AttestationKey     []byte // TPMT_PUBLIC
+	AttestationKey     []byte // public part of the attestation key (TPMT_PUBLIC)
 	Identity, Wrapping CertifiedKey
 }
 
 // CertifiedKey is the result of TPM2_Certify for one key.
 type CertifiedKey struct {
-	Public    []byte // TPMT_PUBLIC
-	Statement []byte // TPMS_ATTEST
-	Signature []byte // TPMT_SIGNATURE of the statement, by the attestation key
+	Public    []byte // public part of the certified key (TPMT_PUBLIC)
+	Statement []byte // the TPM's statement that it holds the key (TPMS_ATTEST)
+	Signature []byte // the attestation key's signature over Statement (TPMT_SIGNATURE)
 }
 
 // Credential is an encrypted secret that only one specific TPM can decrypt, and only while that TPM
@@ -65,10 +69,11 @@ var (
 	ErrVendor = errors.New("the TPM is not certified by a trusted vendor")
 	// ErrKey means that a key is not the expected one, or that it could exist outside the TPM.
 	ErrKey = errors.New("a key is not bound to the TPM")
-	// ErrStatement means that a statement is forged, replayed, or about another key.
+	// ErrStatement means that the TPM's signed statement about a key is forged, replayed, or about
+	// a different key.
 	ErrStatement = errors.New("the TPM's statement does not verify")
-	// ErrCredential means that credential activation failed, so the statements are not proven to
-	// come from the certified TPM.
+	// ErrCredential means that the prover failed to decrypt the Credential. So nothing proves that
+	// the Evidence comes from the TPM that the vendor certified.
 	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
 )
 

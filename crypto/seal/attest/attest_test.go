@@ -143,9 +143,10 @@ func TestForgeries(t *testing.T) {
 	}
 }
 
-// FuzzEvidence replaces some bytes in one field of real evidence. A forger can also sign anything
-// with an attestation key of their own, which only credential activation detects. Verification must
-// reject any change to a key's public area, and any change to a statement that the TPM signed.
+// FuzzEvidence replaces some bytes in one field of real attestation evidence. Verification must
+// reject any change to a key's public area, and any change to a statement that the TPM signed. A
+// forger can also sign anything with an attestation key of their own, but only credential
+// activation detects that.
 func FuzzEvidence(f *testing.F) {
 	m, nonce := newMachine(f, attesttest.NewVendor(f)), make([]byte, 32)
 	authentic := must(m.Certify(f.Context(), nonce))

@@ -140,8 +140,8 @@ func (m *machine) setIdentity(key tpm2.AuthHandle) {
 	m.identity, m.want.Identity = key, m.publicKey(key)
 }
 
-// softwareKey returns a key in memory, and a public area that claims the attributes of template for
-// it.
+// softwareKey generates a key in memory. It returns the key, and a TPM public area that falsely
+// gives the key the attributes of the template.
 func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	b := must(key.PublicKey.Bytes())
@@ -149,8 +149,8 @@ func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) 
 	return key, template
 }
 
-// claim passes off a software key as the node's identity key. It rewrites the evidence's statement
-// to name that key, and then calls sign on the evidence.
+// claim presents a software key as the node's identity key. It rewrites the statement in the
+// evidence to name that key, and then passes the evidence to the `sign` callback.
 func (m *machine) claim(sign func(*Evidence)) {
 	key, area := softwareKey(signingTemplate())
 	m.want.Identity = key.Public()

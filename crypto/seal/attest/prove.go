@@ -11,20 +11,22 @@ import (
 	"github.com/google/go-tpm/tpm2/transport"
 )
 
-// The handles at which vendors and installers store certificates and keys (TCG EK Credential
-// Profile, and the TCG's registry of reserved handles).
+// These are the standard TPM handles at which vendors and installers store endorsement keys and
+// their certificates (TCG EK Credential Profile, and the TCG's registry of reserved handles).
 const (
 	certificateRSA  tpm2.TPMHandle = 0x01c00002
 	certificateP256 tpm2.TPMHandle = 0x01c0000a
 	endorsementRSA  tpm2.TPMHandle = 0x81010001
 )
 
-// errTooLarge rejects requests that no legitimate verifier sends, before they reach the TPM.
+// errTooLarge means that a request is larger than any that a legitimate verifier sends. Such
+// requests never reach the TPM.
 var errTooLarge = errors.New("the request for a proof is too large")
 
 // attestationTemplate returns the template of the attestation key. A TPM derives the same key from
-// it every time, so nothing has to stay loaded between Certify and Activate. The template's unique
-// field is specific to Hizo, so Activate can't decrypt the credentials of other programs.
+// it every time, so nothing has to stay loaded between Certify and Activate. The template's Unique
+// field is specific to Hizo, so the key differs from those of other programs, and Activate can't be
+// used to decrypt their credentials.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
@@ -43,9 +45,8 @@ func attestationTemplate() tpm2.TPMTPublic {
 	}
 }
 
-// Certify implements Prover.Certify for two loaded keys (TPM 2.0 Library, Part 3, TPM2_Certify).
-// The caller needs exclusive use of t. It returns ErrNoCertificate, an error if nonce is longer
-// than 32 bytes, and the TPM's errors.
+// Certify implements Prover.Certify for two keys that are loaded in the TPM (TPM 2.0 Library, Part
+// 3, TPM2_Certify). The caller needs exclusive use of t. The errors are those of Prover.Certify.
 func Certify(t transport.TPM, identity, wrapping tpm2.AuthHandle, nonce []byte) (e Evidence, err error) {
 	if len(nonce) > 32 {
 		return e, errTooLarge
@@ -87,8 +88,8 @@ func certify(t transport.TPM, signer, key tpm2.AuthHandle, nonce []byte) (Certif
 }
 
 // Activate implements Prover.Activate (TPM 2.0 Library, Part 3, TPM2_ActivateCredential). The
-// caller needs exclusive use of t. It returns ErrNoCertificate, ErrVendor for an unsupported
-// endorsement key, an error if c is larger than 512 bytes, and the TPM's errors.
+// caller needs exclusive use of t. In addition to the errors of Prover.Activate, it returns
+// ErrVendor for an unsupported endorsement key, and an error if c is larger than 512 bytes.
 func Activate(t transport.TPM, c Credential) ([]byte, error) {
 	if len(c.Blob)+len(c.Seed) > 512 {
 		return nil, errTooLarge
@@ -150,8 +151,8 @@ func loadEndorsementKey(t transport.TPM) (tpm2.AuthHandle, error) {
 	return key, err
 }
 
-// derive loads a primary key of the endorsement hierarchy, and returns it with its public area. The
-// caller flushes it.
+// derive creates a primary key from the template in the TPM's endorsement hierarchy, and returns
+// the key's handle and public area. The caller must free the handle with flush.
 func derive(t transport.TPM, template tpm2.TPMTPublic) (tpm2.AuthHandle, []byte, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHEndorsement, InPublic: tpm2.New2B(template)}.Execute(t)
 	if errors.Is(err, tpm2.TPMRCBadAuth) {
@@ -163,8 +164,8 @@ func derive(t transport.TPM, template tpm2.TPMTPublic) (tpm2.AuthHandle, []byte,
 	return tpm2.AuthHandle{Handle: r.ObjectHandle, Name: r.Name, Auth: tpm2.PasswordAuth(nil)}, r.OutPublic.Bytes(), nil
 }
 
-// flush frees an object or session slot in the TPM. It fails only if the connection is gone, which
-// the next command reports.
+// flush frees an object or session slot in the TPM. It ignores errors: flushing fails only if the
+// connection is lost, and the next TPM command reports that.
 func flush(t transport.TPM, h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(t) }
 
 // readCertificate reads the endorsement key certificate. It prefers the P-256 certificate, because
@@ -175,7 +176,8 @@ func readCertificate(t transport.TPM) (*x509.Certificate, error) {
 		if errors.Is(err, tpm2.TPMRCHandle) || errors.Is(err, tpm2.TPMRCNVUninitialized) {
 			continue
 		}
-		var der asn1.RawValue // the certificate without the NV index's trailing padding
+		// parsed only to strip the padding that follows the certificate in the TPM's storage
+		var der asn1.RawValue
 		if err == nil {
 			_, err = asn1.Unmarshal(b, &der)
 		}

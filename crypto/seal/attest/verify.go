@@ -23,7 +23,7 @@ import (
 
 // Expected is what an attestation is verified against. All fields are required.
 type Expected struct {
-	Identity crypto.PublicKey // the node's identity key, as pinned by the cluster
+	Identity crypto.PublicKey // the identity key that the cluster has recorded for the node
 	Roots    *x509.CertPool   // trusted vendor CAs, one of which must have issued the TPM's certificate
 	Now      time.Time
 }
@@ -39,9 +39,10 @@ type Result struct {
 // half as large.
 const maxPart = 4 << 10
 
-// Verify checks that want.Identity and an HMAC key were generated in one TPM of a trusted vendor,
-// and can't be exported. It calls p.Certify and then p.Activate, and does not trust p. Each part of
-// the Evidence is limited to 4 KiB.
+// Verify checks that want.Identity and an HMAC key were both generated in the same TPM, that
+// neither can be exported, and that the TPM comes from a trusted vendor. It calls p.Certify and
+// then p.Activate, and does not trust their results. Each field of the Evidence is limited to 4
+// KiB.
 //
 // It returns ErrVendor, ErrKey, ErrStatement, ErrCredential, or the error of p.
 func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
@@ -93,8 +94,8 @@ func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
 	if err != nil {
 		return fmt.Errorf("attestation key: %w", err)
 	}
-	// A restricted key signs data in the format of a TPM statement only if the TPM itself produced
-	// it.
+	// The attestation key must be restricted. A TPM uses a restricted key to sign only statements
+	// that it produced itself, so the prover can't forge one.
 	signer, ok := ecdsaKey(area)
 	if !ok || !area.ObjectAttributes.Restricted {
 		return fmt.Errorf("attestation key: %w: it is not a restricted ECDSA key", ErrKey)
@@ -114,8 +115,8 @@ func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
 	return nil
 }
 
-// check returns the public area of a key that signer has certified for this nonce (TPM 2.0 Library,
-// Part 3, TPM2_Certify).
+// check verifies that the attestation key (signer) has certified k for this nonce, and returns k's
+// public area (TPM 2.0 Library, Part 3, TPM2_Certify).
 func (k CertifiedKey) check(signer *ecdsa.PublicKey, nonce []byte) (*tpm2.TPMTPublic, error) {
 	if !k.signedBy(signer) {
 		return nil, fmt.Errorf("%w: the attestation key has not signed it", ErrStatement)
@@ -169,8 +170,8 @@ func ecdsaKey(area *tpm2.TPMTPublic) (*ecdsa.PublicKey, bool) {
 	return key, err == nil && ok
 }
 
-// nameOf returns the TPM's name of a public area whose name algorithm is SHA-256. The name covers
-// the key's attributes.
+// nameOf returns the TPM name of a key whose name algorithm is SHA-256. The name is a hash of the
+// key's public area, which includes the key's attributes.
 func nameOf(public []byte) []byte {
 	sum := sha256.Sum256(public)
 	return append(binary.BigEndian.AppendUint16(nil, uint16(tpm2.TPMAlgSHA256)), sum[:]...)
@@ -197,7 +198,7 @@ const (
 
 // checkCertificate verifies an endorsement key certificate, and returns its attributes and its key.
 func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, error) {
-	if want.Roots == nil { // with a nil pool, x509 would use the system roots
+	if want.Roots == nil { // with a nil pool, x509 would wrongly trust the system's root CAs
 		return Result{}, nil, errors.New("no vendor is trusted")
 	}
 	if len(der) > maxPart {
@@ -211,8 +212,9 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	if cert.IsCA || names[oidManufacturer] == "" {
 		return Result{}, nil, errors.New("its certificate is not that of an endorsement key")
 	}
-	// x509 does not parse directory names, and would reject this critical extension. tpmNames has
-	// handled it.
+	// The subject alternative name extension is marked critical and holds directory names, which
+	// package x509 does not parse. Mark the extension as handled, or cert.Verify would reject the
+	// certificate. tpmNames has already parsed it.
 	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
 		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
 	chains, err := cert.Verify(x509.VerifyOptions{
@@ -227,8 +229,8 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	}, cert.PublicKey, nil
 }
 
-// tpmNames returns the attributes of the directory names among a certificate's alternative names,
-// by object identifier.
+// tpmNames parses the directory names in a certificate's subject alternative name extension. It
+// returns their attributes, keyed by object identifier.
 func tpmNames(cert *x509.Certificate) map[string]string {
 	i := slices.IndexFunc(cert.Extensions, func(e pkix.Extension) bool { return e.Id.String() == oidAltName })
 	if i < 0 {

@@ -14,16 +14,19 @@ import (
 // including those that hang.
 type semaphore chan struct{}
 
-// callRunner runs calls into a module, and distinguishes a busy token from an unresponsive one.
+// callRunner runs calls into a PKCS#11 module. When a call times out, it determines whether the
+// token is busy or unresponsive.
 type callRunner struct {
 	timeout   time.Duration // duration after which a call is considered hung
 	completed atomic.Uint64
 	hanging   atomic.Int64
 }
 
-// run calls f and returns its error. If ctx is done first, f keeps running and keeps its semaphore
-// slot. The error is then the context's if the caller canceled, ErrBusy if other calls succeeded
-// meanwhile and none is hung, and ErrDevice otherwise.
+// run calls f and returns its error. If ctx is done first, run returns early, while f keeps running
+// and keeps its semaphore slot. In that case, run returns:
+//   - the context's error, if the caller canceled
+//   - ErrBusy, if other calls succeeded in the meantime and no call is hung
+//   - ErrDevice otherwise
 func (c *callRunner) run(ctx context.Context, l semaphore, f func() error) error {
 	before := c.completed.Load()
 	done := make(chan error, 1)

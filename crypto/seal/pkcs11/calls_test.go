@@ -43,7 +43,8 @@ func TestHungModule(t *testing.T) {
 	})
 }
 
-// A call that times out while others succeed reports ErrBusy, unless a call hangs.
+// A call that times out while other calls succeed returns ErrBusy. If any call is hung, it returns
+// ErrDevice instead.
 func TestBusyIsNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, release := &callRunner{timeout: 2500 * time.Millisecond}, make(chan struct{})

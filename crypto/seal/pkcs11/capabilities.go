@@ -14,7 +14,7 @@ type template struct {
 	need               string
 	mechanism, keyType uint
 	length             int    // key length in bytes; 0 if the key type implies it
-	allowed, forbidden []uint // key usage attributes
+	allowed, forbidden []uint // key usage attributes that are set to true and to false, respectively
 }
 
 var aesTemplate = &template{
@@ -24,13 +24,16 @@ var aesTemplate = &template{
 	},
 }
 
-// hmacTemplates are tried in this order.
+// hmacTemplates are the alternative templates for an HMAC key. They are tried in this order until
+// the token accepts one.
 var hmacTemplates = []*template{
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE, p11.CKA_ENCRYPT, p11.CKA_DECRYPT, p11.CKA_WRAP,
 		p11.CKA_UNWRAP),
-	// Some tokens reject cipher attributes on other kinds of keys, even if they are false.
+	// Some tokens reject encryption attributes such as CKA_ENCRYPT on an HMAC key, even if they are
+	// set to false.
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE),
-	// YubiHSM 2 requires a key type that names the hash, and rejects a length.
+	// YubiHSM 2 requires a key type that names the hash function, and rejects an explicit key
+	// length.
 	hmacTemplate(p11.CKK_SHA256_HMAC, 0, p11.CKA_DERIVE),
 }
 
@@ -55,8 +58,9 @@ func (s session) generate(t *template, label string, stored bool) (p11.ObjectHan
 	return object, classify(t.need, err)
 }
 
-// capabilities says which kinds of wrapping keys a token supports. They are found by probing,
-// because mechanism lists are unreliable, and say nothing about templates, IVs and sizes.
+// capabilities records which kinds of wrapping keys an HSM token supports. Support is detected by
+// creating test keys, because the token's own list of mechanisms is unreliable and does not say
+// which templates, IVs and sizes the token accepts.
 type capabilities struct {
 	aes  bool
 	hmac *template // template for HMAC keys; nil if the token supports none
@@ -90,8 +94,8 @@ func (c *connection) probeCapabilities() (can capabilities, lacks error) {
 	return can, nil
 }
 
-// probeTemplate generates a key, wraps the shortest and the longest plaintext with it, and deletes
-// it.
+// probeTemplate tests whether the token supports a template. It generates a key, encrypts
+// plaintexts of the minimum and the maximum size with it, and deletes the key.
 func (c *connection) probeTemplate(t *template) error {
 	err := c.withSession(func(s session) (err error) {
 		object, err := s.probeKey(t)
@@ -114,9 +118,9 @@ func (c *connection) probeTemplate(t *template) error {
 	return nil
 }
 
-// probeKey generates a session key, which uses no token storage and does not survive a crash. Some
-// tokens, such as YubiHSM 2, support only token keys. On those, it first deletes any probe key left
-// by a crash.
+// probeKey generates a temporary key for probing. It prefers a session key, which uses no token
+// storage and disappears after a crash. Some tokens, such as YubiHSM 2, support only persistent
+// keys. On those tokens, probeKey first deletes any probe key that a crash left behind.
 func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	label := s.prefix + probeLabel
 	if object, err := s.generate(t, label, false); err == nil {
@@ -132,9 +136,10 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	return s.generate(t, label, true)
 }
 
-// classifyProbeError explains why the first use of a feature failed. Tokens report a missing
-// feature with many different codes, even CKR_GENERAL_ERROR. If the token still responds, the
-// feature is therefore taken to be missing.
+// classifyProbeError determines why the first use of a feature failed. The error code is not
+// enough, because tokens report a missing feature with many different codes, even
+// CKR_GENERAL_ERROR. So if the token still responds to a ping, the feature is assumed to be
+// missing.
 func (c *connection) classifyProbeError(need string, err error) error {
 	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) ||
 		isSessionLost(err) {

@@ -52,8 +52,8 @@ func wraps(t *testing.T, s seal.Seal, h seal.Handle, format byte) []byte {
 	return record
 }
 
-// refused checks that Open fails with an error that contains all of the given words.
-func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
+// rejected checks that Open fails with an error that contains all of the given words.
+func rejected(t *testing.T, cfg pkcs11.Config, words ...string) error {
 	t.Helper()
 	s, err := pkcs11.Open(cfg)
 	if err == nil {
@@ -101,7 +101,7 @@ func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
 		"full": "the token is full", "device-error": "does not respond",
 	} {
 		module.Set(strings.Fields(behavior)...)
-		if err := refused(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behavior == "device-error") {
+		if err := rejected(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behavior == "device-error") {
 			t.Errorf("%s: %v", behavior, err)
 		}
 		if n := objects(t, token); n != 0 {

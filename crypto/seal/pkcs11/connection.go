@@ -13,20 +13,23 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// connection is a login to a token, with its sessions and the handles of its keys. Handles become
-// invalid with their session, so the whole connection is replaced after any device error.
+// connection is a login to an HSM token, with its sessions and the handles of its keys. A device
+// error may invalidate the sessions, and with them the key handles, so the whole connection is
+// replaced after any such error.
 type connection struct {
 	prefix string
 	slot   uint
 	token  p11.TokenInfo
 
-	// The crypto11 context initializes and finalizes the module, and signs in its own sessions.
+	// The crypto11 library initializes and finalizes the PKCS#11 module. It also creates the
+	// signatures, using sessions of its own.
 	ctx      *crypto11.Context
 	identity crypto11.Signer
 
-	// All other operations call the PKCS#11 module directly.
+	// All operations that crypto11 does not handle call the PKCS#11 module directly.
 	module *p11.Ctx
-	idle   chan p11.SessionHandle // idle sessions; closed with the connection
+	// pool of idle sessions; the channel is closed when the connection is closed
+	idle chan p11.SessionHandle
 
 	mu   sync.Mutex
 	keys map[seal.Handle]key
@@ -35,8 +38,9 @@ type connection struct {
 // notOpen is a placeholder for a session that is opened on demand. It equals CK_INVALID_HANDLE.
 const notOpen p11.SessionHandle = 0
 
-// initMu is locked while a PKCS#11 module is initialized or finalized. A module has one state in
-// the whole process: C_Initialize succeeds once until C_Finalize.
+// initMu is held while a PKCS#11 module is initialized or finalized. A module's state is
+// process-wide: after C_Initialize has succeeded, further calls to it fail until C_Finalize is
+// called.
 var initMu sync.Mutex
 
 // connect opens the slot of the configured token. It does not log in.
@@ -74,14 +78,16 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing,
 		PoolWaitTimeout: cfg.Timeout,
 	})
-	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken { // crypto11 did not find the slot
+	// an error that does not come from the token means that crypto11 did not find the slot
+	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken {
 		err = fmt.Errorf("%w: %w", errMoved, err)
 	}
 	if err != nil {
 		return nil, classify("sessions that may write", err)
 	}
 	c.module = moduleOf(c.ctx)
-	// crypto11 has reinitialized the module, which may have renumbered its slots.
+	// Look up the slot again. crypto11 has reinitialized the module, which may have changed the
+	// slot numbers.
 	slot, token, err := findToken(c.module, cfg)
 	if err != nil {
 		return nil, err
@@ -103,8 +109,8 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 
 // moduleOf returns the module instance that crypto11 has loaded. Loading the module again would not
 // work: p11-kit gives each caller of C_GetFunctionList a separate instance with separate sessions.
-// crypto11 has no accessor for the field. If a new version renames it, every test of this package
-// fails.
+// crypto11 keeps the instance in an unexported field, so moduleOf uses reflection. If a new
+// crypto11 version renames that field, every test of this package fails.
 func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
@@ -114,7 +120,8 @@ func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	switch err := module.Initialize(); err {
 	case nil:
-		defer func() { _ = module.Finalize() }() // crypto11 must initialize the module itself
+		// undo Initialize, because crypto11 must initialize the module itself
+		defer func() { _ = module.Finalize() }()
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
 		return 0, classify("a module that starts without parameters", err)
@@ -123,8 +130,9 @@ func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	return slot, err
 }
 
-// findToken returns the slot of the only token that matches the configuration. Neither label nor
-// serial number has to be unique: tpm2-pkcs11 and NSS give all their tokens one serial number.
+// findToken returns the slot of the only token that matches the configuration. A label or a serial
+// number alone may match several tokens. For example, tpm2-pkcs11 and NSS give all their tokens the
+// same serial number.
 func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err error) {
 	slots, err := module.GetSlotList(true)
 	if err != nil {
@@ -134,7 +142,9 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	for _, candidate := range slots {
 		info, err := module.GetTokenInfo(candidate)
 		if err != nil {
-			continue // if this was the configured token, it is reported as missing below
+			// skip an unreadable token; if it is the configured one, the code below reports it as
+			// missing
+			continue
 		}
 		info.Label, info.SerialNumber = unpad(info.Label), unpad(info.SerialNumber)
 		if info.Flags&p11.CKF_TOKEN_INITIALIZED == 0 ||
@@ -160,8 +170,9 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		// NSS reports its version in this field. With p11-kit, the library version would be that of
-		// the proxy.
+		// NSS reports its version as the slot's hardware version, so use that first. The library
+		// version is only a fallback, because a module loaded through the p11-kit proxy reports the
+		// proxy's version.
 		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
@@ -174,7 +185,8 @@ func (c *connection) describe() seal.Description {
 	}
 }
 
-// close closes the connection in the background, after the running operations.
+// close closes the connection in the background, once the running operations have finished. The
+// returned channel is closed when that is done.
 func (c *connection) close() <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
@@ -199,7 +211,7 @@ func (c *connection) unload() {
 	}
 }
 
-// session is a session that one goroutine uses.
+// session is a PKCS#11 session, used by one goroutine at a time.
 type session struct {
 	*connection
 	handle p11.SessionHandle
@@ -227,8 +239,8 @@ func (c *connection) withSession(f func(session) error) (err error) {
 	return err
 }
 
-// search returns the objects of a class that have this label. The label "" matches all sensitive
-// keys.
+// search returns the objects of the given class that have the given label. An empty label matches
+// all keys that have CKA_SENSITIVE set.
 func (s session) search(class uint, label string) (all []p11.ObjectHandle, err error) {
 	template := []*p11.Attribute{p11.NewAttribute(p11.CKA_CLASS, class)}
 	if label != "" {
@@ -266,7 +278,7 @@ func (s session) attribute(object p11.ObjectHandle, which uint) ([]byte, error) 
 func (s session) ping() error {
 	_, err := s.module.GenerateRandom(s.handle, 16)
 	if err = classify("random numbers", err); unsupported(err) {
-		return nil // a rejection also shows that the token responds
+		return nil // even an "unsupported" error shows that the token responds
 	}
 	return err
 }

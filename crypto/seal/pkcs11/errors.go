@@ -17,7 +17,8 @@ var (
 	ErrFull = errors.New("the token is full; delete unused objects with its vendor's tools")
 )
 
-// The capabilities that a node needs from a token, as named in seal.UnsupportedError.
+// These constants name the capabilities that a node needs from an HSM token. They appear in
+// seal.UnsupportedError.
 const (
 	needP256    = "P-256 keys"
 	needECDSA   = "ECDSA signatures"
@@ -30,9 +31,9 @@ const (
 // ckrAEADDecryptFailed is CKR_AEAD_DECRYPT_FAILED of PKCS#11 3.0, which miekg/pkcs11 (2.40) lacks.
 const ckrAEADDecryptFailed = 0x42
 
-// classify maps a module's error to an error of package seal. need names the capability that the
-// call used. An error that is not a known rejection becomes ErrDevice. The seal then reconnects,
-// which is always safe.
+// classify maps a PKCS#11 module's error to an error of package seal. The `need` argument names the
+// capability that the failed call used. Unrecognized errors become ErrDevice. That error makes the
+// seal reconnect, which is always safe.
 func classify(need string, err error) error {
 	if err == nil {
 		return nil
@@ -81,14 +82,15 @@ func hasCode(err error, codes ...p11.Error) bool {
 	return ok && slices.Contains(codes, code)
 }
 
-// isSessionLost reports whether the token, the session or the login has gone.
+// isSessionLost reports whether err means that the token was removed, or that the session was
+// closed or logged out.
 func isSessionLost(err error) bool {
 	return hasCode(err, p11.CKR_DEVICE_REMOVED, p11.CKR_TOKEN_NOT_PRESENT, p11.CKR_SESSION_CLOSED,
 		p11.CKR_SESSION_HANDLE_INVALID, p11.CKR_USER_NOT_LOGGED_IN)
 }
 
-// isAmbiguousCode reports whether tokens return this error both for a wrong authentication tag and
-// for failures of their own.
+// isAmbiguousCode reports whether err has a code that can mean either a wrong authentication tag or
+// an internal failure of the token.
 func isAmbiguousCode(err error) bool {
 	return hasCode(err, p11.CKR_GENERAL_ERROR, p11.CKR_FUNCTION_FAILED, p11.CKR_DATA_INVALID)
 }

@@ -125,7 +125,7 @@ func used(t *testing.T, cfg pkcs11.Config) (*pkcs11.Seal, func(t *testing.T)) {
 	}
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejects(t *testing.T) {
 	tokens := provision(t, "one", "two", "twin")
 	twin := provisionTwin(t, tokens[2])
 	good := config(tokens[0])
@@ -286,7 +286,7 @@ func TestKeysCannotLeave(t *testing.T) {
 	}
 }
 
-func TestRefusesKeysThatCouldLeave(t *testing.T) {
+func TestRejectsKeysThatCouldLeave(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s := open(t, config(token))
 	ctx, slot := raw(t, token)
@@ -312,7 +312,7 @@ func TestRefusesKeysThatCouldLeave(t *testing.T) {
 	}
 }
 
-func TestRefusesIdentityThatCouldLeave(t *testing.T) {
+func TestRejectsIdentityThatCouldLeave(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	cfg := config(token)
 	other := cfg
@@ -474,7 +474,7 @@ func TestExchangedToken(t *testing.T) {
 	if now, err := os.ReadFile(other.PINFile); err != nil || string(now) == string(pin) {
 		t.Fatal("the same PIN again", err)
 	}
-	// ErrPIN would mean that the seal tried to log in
+	// The seal must not try its PIN on the other token. If it did, the error would be ErrPIN.
 	want(t, "another token", s.Healthy(t.Context()), seal.ErrIdentity)
 	if err := errors.Join(os.RemoveAll(tokens), os.Rename(tokens+".away", tokens)); err != nil {
 		t.Fatal(err)

@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// key is the token's secret key for a seal.Handle. The key type determines the format of the
-// wrapped records.
+// key refers to the secret key that the HSM token holds for a seal.Handle. The key's type (HMAC or
+// AES) determines the format of its ciphertexts.
 type key struct {
 	name   seal.Handle
 	object p11.ObjectHandle
@@ -37,8 +37,8 @@ func assertSealed(attribute func(which uint) ([]byte, error)) error {
 			return seal.ErrExtractable
 		}
 	}
-	// A key that was once extractable may already have been exported. Some tokens do not support
-	// this attribute.
+	// Also reject a key that was extractable in the past, because it may already have been
+	// exported. Ignore errors, because some tokens do not support CKA_NEVER_EXTRACTABLE.
 	if never, err := attribute(p11.CKA_NEVER_EXTRACTABLE); err == nil && bytes.Equal(never, []byte{0}) {
 		return seal.ErrExtractable
 	}
@@ -47,21 +47,24 @@ func assertSealed(attribute func(which uint) ([]byte, error)) error {
 
 func (c *connection) label(h seal.Handle) string { return c.prefix + "key/" + string(h) }
 
-// find returns the secret keys with this label. The label "" matches all sensitive ones.
+// find returns the secret keys with the given label. An empty label matches all keys that have
+// CKA_SENSITIVE set.
 func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	found, err := s.search(p11.CKO_SECRET_KEY, label)
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	// If the session was logged out, the token hides private objects, which checkAlive detects.
-	// Search again afterward, because another connection may have logged in meanwhile.
+	// An empty result may mean that the session was logged out, because the token then hides
+	// private objects. checkAlive detects that case. If it succeeds, search again, because another
+	// connection may have logged in since the first search.
 	if err := s.checkAlive(); err != nil {
 		return nil, err
 	}
 	return s.search(p11.CKO_SECRET_KEY, label)
 }
 
-// key returns the key of a handle. It checks the key's attributes at its first use.
+// key returns the key named by h. On the first lookup, it checks the key's attributes and caches
+// the result.
 func (s session) key(h seal.Handle) (key, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +104,7 @@ func (c *connection) forget(h seal.Handle) {
 	delete(c.keys, h)
 }
 
-// checkAbsent returns ErrKeyExists if the handle has a key.
+// checkAbsent returns ErrKeyExists if the token already has a key named h.
 func (s session) checkAbsent(h seal.Handle) error {
 	found, err := s.find(s.label(h))
 	if len(found) > 0 {
@@ -127,7 +130,8 @@ func (s session) create(h seal.Handle, t *template) error {
 	return fmt.Errorf("create key %s: %w", h, err)
 }
 
-// unknownOutcomeError means that the device failed while it created a key.
+// unknownOutcomeError means that the device failed while creating a key, so the key may or may not
+// exist.
 type unknownOutcomeError struct {
 	handle seal.Handle
 	err    error

@@ -21,24 +21,25 @@ import (
 // login logs in to the token with a single attempt. It does not try a PIN that this token has
 // rejected before.
 func (c *connection) login(cfg Config, pin string) error {
-	refused := func(format string, args ...any) error {
+	rejected := func(format string, args ...any) error {
 		return fmt.Errorf("%s: %w. %s", cfg.token(), seal.ErrPIN, fmt.Sprintf(format, args...))
 	}
 	if c.token.Flags&p11.CKF_USER_PIN_LOCKED != 0 {
-		return refused("No login was tried. %s", triesLeft(c.token.Flags))
+		return rejected("No login was tried. %s", triesLeft(c.token.Flags))
 	}
-	mark := refusal{marker: cfg.RefusalFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/refused-pin/v1",
+	mark := rejection{marker: cfg.RejectionFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/rejected-pin/v1",
 		[]byte(c.token.Label), []byte(c.token.SerialNumber), []byte(pin))}
 	defer clear(mark.attempt)
 	if why := mark.blockReason(); why != "" {
-		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why,
+		return rejected("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why,
 			triesLeft(c.token.Flags), mark.marker)
 	}
-	// The token has rejected a PIN before. Make sure that a rejection can be recorded, or restarts
-	// would use up all attempts.
+	// The token has rejected a PIN before, so few attempts may be left. Log in only if another
+	// rejection can be recorded on disk. Otherwise each restart would retry the wrong PIN until the
+	// token locks.
 	if c.token.Flags&(p11.CKF_USER_PIN_COUNT_LOW|p11.CKF_USER_PIN_FINAL_TRY) != 0 {
 		if err := mark.writable(); err != nil {
-			return refused("No login was tried this time, because another refusal could not be recorded: %v", err)
+			return rejected("No login was tried this time, because another rejection could not be recorded: %v", err)
 		}
 	}
 	return c.withSession(func(s session) error {
@@ -55,13 +56,13 @@ func (c *connection) login(cfg Config, pin string) error {
 		}
 		recorded := mark.record()
 		now, _ := s.module.GetTokenInfo(s.slot) // on failure the flags are 0, and triesLeft reports an unknown count
-		return errors.Join(refused("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile,
+		return errors.Join(rejected("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile,
 			triesLeft(now.Flags), err), recorded)
 	})
 }
 
-// triesLeft describes the remaining PIN attempts from a token's flags. PKCS#11 has no counter
-// (version 2.40, section 3.2).
+// triesLeft describes the remaining PIN attempts, based on a token's flags. PKCS#11 does not report
+// the exact number (version 2.40, section 3.2).
 func triesLeft(flags uint) string {
 	switch {
 	case flags&p11.CKF_USER_PIN_LOCKED != 0:
@@ -74,53 +75,56 @@ func triesLeft(flags uint) string {
 	return "The token does not tell how many tries are left"
 }
 
-// refusal records a rejected PIN, so that it is not retried after a restart. It identifies the PIN
-// by its value and not by its file, because a pipe or a systemd credential is a new file at each
-// start. A rejected PIN may be the correct one with a typo, so nothing derived from it may be
-// stored on the data disk. There are two files:
+// rejection records a wrong PIN, so that the PIN is not retried after a restart. The record is a
+// keyed digest of the PIN's value. Detecting a changed PIN file would not work, because a pipe or a
+// systemd credential is a new file at each start. The rejected PIN may be the correct one with a
+// typo, so its digest must not be stored on the data disk. The record therefore consists of two
+// files:
 //
 //	marker   on the data disk                   a random key
 //	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
 //
 // If the marker file exists but the digest file does not, as after a reboot or a crash between the
 // two writes, every PIN is blocked until an operator deletes the marker.
-type refusal struct {
+type rejection struct {
 	marker  string // path of the marker file; empty disables recording
 	pinFile string
-	attempt []byte // token identity and PIN, the input of the digest
+	attempt []byte // the token's label and serial number, and the PIN; this is the input of the digest
 }
 
-// digestFiles returns the candidate paths for the digest, the best one first.
-func (r refusal) digestFiles(key []byte) (paths []string) {
+// digestFiles returns the paths at which the digest of the rejected PIN may be stored, in order of
+// preference.
+func (r rejection) digestFiles(key []byte) (paths []string) {
 	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // set by systemd
 	dirs := []string{runtime, "/dev/shm"}
-	// Use the PIN file's directory only if the PIN is a regular file. Otherwise the PIN is not on
-	// that disk, and its digest must not be either.
+	// Store the digest next to the PIN file only if the PIN file is a regular file. If it is a
+	// pipe, for example, then the PIN never touches that disk, and neither should its digest.
 	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}
 	for _, dir := range dirs {
 		if dir != "" {
-			paths = append(paths, filepath.Join(dir, fmt.Sprintf(".hizo-refused-%.16x", sha256.Sum256(key))))
+			paths = append(paths, filepath.Join(dir, fmt.Sprintf(".hizo-rejected-%.16x", sha256.Sum256(key))))
 		}
 	}
 	return paths
 }
 
-func (r refusal) digest(key []byte) []byte {
+func (r rejection) digest(key []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(r.attempt)
 	return mac.Sum(nil)
 }
 
-// blockReason returns the reason not to try the PIN, or "".
-func (r refusal) blockReason() string {
+// blockReason returns the reason why no login may be attempted with this PIN, or "" if a login is
+// allowed.
+func (r rejection) blockReason() string {
 	key, err := os.ReadFile(r.marker)
 	if errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
 	if err != nil {
-		return fmt.Sprintf("the record of an earlier refusal can't be read (%v)", err)
+		return fmt.Sprintf("the record of an earlier rejection can't be read (%v)", err)
 	}
 	for _, path := range r.digestFiles(key) {
 		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() {
@@ -128,15 +132,15 @@ func (r refusal) blockReason() string {
 		}
 		if digest, err := seal.ReadSecretFile(path); err == nil { // ReadSecretFile rejects other users' files
 			if hmac.Equal(digest.Reveal(), r.digest(key)) {
-				return "the PIN in " + r.pinFile + " has not changed since the refusal"
+				return "the PIN in " + r.pinFile + " has not changed since the rejection"
 			}
 			return ""
 		}
 	}
-	return "it is not known any more which PIN was refused"
+	return "it is not known any more which PIN was rejected"
 }
 
-func (r refusal) record() error {
+func (r rejection) record() error {
 	if r.marker == "" {
 		return nil
 	}
@@ -155,7 +159,7 @@ func (r refusal) record() error {
 	return nil
 }
 
-func (r refusal) writable() error {
+func (r rejection) writable() error {
 	if r.marker == "" {
 		return nil
 	}
@@ -171,15 +175,15 @@ func writeMarker(path string, content []byte) error {
 }
 
 // remove deletes the record of the rejected PIN. If the marker file can't be deleted, the digest
-// file is kept too, so that only the rejected PIN stays blocked.
-func (r refusal) remove() {
+// file is kept too, because a marker without a digest would block every PIN.
+func (r rejection) remove() {
 	if key, err := os.ReadFile(r.marker); err == nil && os.Remove(r.marker) == nil {
 		r.removeDigest(key)
 	}
 }
 
-func (r refusal) removeDigest(key []byte) {
+func (r rejection) removeDigest(key []byte) {
 	for _, path := range r.digestFiles(key) {
-		_ = os.Remove(path) // only one of these paths exists
+		_ = os.Remove(path) // ignore errors, because only one of these paths exists
 	}
 }

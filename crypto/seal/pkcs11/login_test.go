@@ -20,19 +20,19 @@ func TestTokensWithOneSerialNumber(t *testing.T) {
 		must(t, s.Close())
 	}
 	cfg.TokenLabel, cfg.TokenSerial = "", "0000000000000000"
-	want(t, "by serial number", refused(t, cfg, "token_label"), seal.ErrAmbiguous)
+	want(t, "by serial number", rejected(t, cfg, "token_label"), seal.ErrAmbiguous)
 	if n := module.Logins(); n != 2 {
 		t.Errorf("%d logins, want one for each token", n)
 	}
 }
 
-func TestRefusedPINIsTriedOnce(t *testing.T) {
+func TestRejectedPINIsTriedOnce(t *testing.T) {
 	for _, kind := range []string{"file", "credential", "pipe"} {
 		t.Run(kind, func(t *testing.T) {
 			cfg, module := quirky(t, provision(t, "hizo")[0])
 			right, err := os.ReadFile(cfg.PINFile)
 			must(t, err)
-			cfg.RefusalFile = filepath.Join(t.TempDir(), "data", "pin-refused")
+			cfg.RejectionFile = filepath.Join(t.TempDir(), "data", "pin-rejected")
 			t.Setenv("RUNTIME_DIRECTORY", map[string]string{"credential": t.TempDir()}[kind])
 			give := func(pin string) {
 				switch kind {
@@ -55,64 +55,64 @@ func TestRefusedPINIsTriedOnce(t *testing.T) {
 			}{
 				{
 					"wrong", "has counted a wrong PIN", 1,
-				}, {"wrong", "has not changed", 1}, {"wrong\n", cfg.RefusalFile, 1},
+				}, {"wrong", "has not changed", 1}, {"wrong\n", cfg.RejectionFile, 1},
 				{"also wrong", "CKR_PIN_INCORRECT", 2}, {"also wrong", "has not changed", 2},
 			} {
 				give(step.pin)
-				want(t, step.pin, refused(t, cfg, step.says), seal.ErrPIN)
+				want(t, step.pin, rejected(t, cfg, step.says), seal.ErrPIN)
 				if n := module.Logins(); n != step.logins {
 					t.Errorf("%d logins, want %d", n, step.logins)
 				}
 			}
 			give(string(right))
 			open(t, cfg)
-			if left, err := os.ReadDir(filepath.Dir(cfg.RefusalFile)); err != nil || len(left) > 0 {
+			if left, err := os.ReadDir(filepath.Dir(cfg.RejectionFile)); err != nil || len(left) > 0 {
 				t.Errorf("left after the right PIN: %v, %v", left, err)
 			}
 		})
 	}
 }
 
-// After a reboot only the data disk remains, so the seal cannot tell the rejected PIN from any
-// other.
-func TestRefusalAfterReboot(t *testing.T) {
+// A reboot keeps only the data disk. Afterward the seal knows that a PIN was rejected, but cannot
+// tell whether the configured PIN is still that one.
+func TestRejectionAfterReboot(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
-	cfg.RefusalFile = filepath.Join(t.TempDir(), "pin-refused")
+	cfg.RejectionFile = filepath.Join(t.TempDir(), "pin-rejected")
 	wrong := cfg
 	wrong.PINFile += ".wrong"
 	must(t, os.WriteFile(wrong.PINFile, []byte("wrong"), 0o600))
 	t.Setenv("RUNTIME_DIRECTORY", t.TempDir())
-	refused(t, wrong)
+	rejected(t, wrong)
 	t.Setenv("RUNTIME_DIRECTORY", t.TempDir())
-	if a, b := refused(t, wrong), refused(t, cfg, "delete "+cfg.RefusalFile); a.Error() != b.Error() ||
+	if a, b := rejected(t, wrong), rejected(t, cfg, "delete "+cfg.RejectionFile); a.Error() != b.Error() ||
 		module.Logins() != 1 {
 		t.Errorf("%d logins\n%v\n%v", module.Logins(), a, b)
 	}
-	must(t, os.Remove(cfg.RefusalFile))
+	must(t, os.Remove(cfg.RejectionFile))
 	open(t, cfg)
 }
 
 func TestTriesLeft(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0], "changed-pin", "final-try")
-	refused(t, cfg, "One try is left")
-	cfg.RefusalFile = "/proc/pin-refused"
-	refused(t, cfg, "could not be recorded")
+	rejected(t, cfg, "One try is left")
+	cfg.RejectionFile = "/proc/pin-rejected"
+	rejected(t, cfg, "could not be recorded")
 	module.Set("locked")
-	refused(t, cfg, "No tries are left", "security officer")
+	rejected(t, cfg, "No tries are left", "security officer")
 	if n := module.Logins(); n != 1 {
 		t.Errorf("%d logins, want 1", n)
 	}
 }
 
-func TestPINRefusedAtReconnect(t *testing.T) {
+func TestPINRejectedAtReconnect(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
 	s := open(t, cfg)
 	module.Set("changed-pin", "device-error")
 	want(t, "healthy", s.Healthy(t.Context()), seal.ErrPIN)
 	module.Set()
 	want(t, "afterwards", s.Healthy(t.Context()), seal.ErrPIN)
-	if module.Logins() != 2 || len(s.Refused()) != 1 {
-		t.Errorf("%d logins, %d refusals", module.Logins(), len(s.Refused()))
+	if module.Logins() != 2 || len(s.Rejected()) != 1 {
+		t.Errorf("%d logins, %d rejections", module.Logins(), len(s.Rejected()))
 	}
 }
 
@@ -127,7 +127,7 @@ func TestOpenCreatesNothingInAnotherToken(t *testing.T) {
 			open(t, cfg)
 			continue
 		}
-		want(t, token.Label, refused(t, cfg, "connect the node's own HSM"), seal.ErrIdentity)
+		want(t, token.Label, rejected(t, cfg, "connect the node's own HSM"), seal.ErrIdentity)
 	}
 	if n := objects(t, tokens[0]); n != 4 {
 		t.Errorf("%d objects, want those of two identity keys", n)

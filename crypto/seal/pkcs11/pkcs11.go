@@ -1,15 +1,17 @@
-// Package pkcs11 is a seal that keeps its keys in a PKCS#11 token. It uses the package crypto11.
+// Package pkcs11 implements seal.Seal with a PKCS#11 token, such as an HSM. It uses the crypto11
+// library.
 //
 // The token generates the keys as sensitive and not extractable. The seal reads these attributes
-// back before it uses a key. A key is for HMAC-SHA-256 or for AES-GCM, which determines the format
-// of its records (see package seal). Open probes which of them the token supports.
+// back before it uses a key. Each wrapping key is either an HMAC-SHA-256 key or an AES-GCM key, and
+// the type determines the format of its ciphertexts (see package seal). Open tests which types the
+// token supports.
 //
 // After any error that the caller did not cause, the seal closes its connection to the token. It
-// then reconnects, logs in and looks up its keys: once within the same call, and again on every
-// later call, so it recovers when the token returns. It does not reconnect after a rejected PIN,
-// because tokens lock after a few failed logins. It never uses a token with another serial number
-// or identity key. A call that hangs in the module can't be interrupted; its caller gets
-// seal.ErrDevice after Config.Timeout.
+// then reconnects, logs in and looks up its keys. It tries this once within the failed call and
+// again on every later call, so it recovers when the token is available again. It does not
+// reconnect after a rejected PIN, because tokens lock after a few failed logins. It never uses a
+// token with another serial number or identity key. A call that hangs in the module can't be
+// interrupted; its caller gets seal.ErrDevice after Config.Timeout.
 //
 // A process initializes a PKCS#11 module only once, so all its seals share the module and the
 // SOFTHSM2_CONF setting of the first seal. If the process is already logged in to a token, the
@@ -32,29 +34,30 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Config selects a token.
+// Config selects an HSM token and configures how it is used.
 type Config struct {
 	Module      string // path of the PKCS#11 library
 	TokenLabel  string // set the label, the serial number or both; exactly one token must match
 	TokenSerial string
-	PINFile     string // file with mode 0600, or a pipe such as /dev/fd/3; read once by Open
+	PINFile     string // file with the PIN (mode 0600), or a pipe such as /dev/fd/3; read once by Open
 
-	// RefusalFile is written when the token rejects the PIN. Open then does not try that PIN on
-	// that token again. The file reveals nothing about the PIN. If it is "", every Open tries the
-	// PIN.
-	RefusalFile string
-	// Identity is the expected seal.Fingerprint of the identity key. If the token has another key
-	// or none, Open returns seal.ErrIdentity and creates nothing. If it is "", Open accepts any
-	// key, or generates one.
+	// RejectionFile is the path of a file that is written when the token rejects the PIN. Later
+	// calls to Open then do not try that PIN on that token. The file reveals nothing about the PIN.
+	// If RejectionFile is empty, every Open tries the PIN.
+	RejectionFile string
+	// Identity is the expected seal.Fingerprint of the identity key. If the token has a different
+	// key or no key, Open returns seal.ErrIdentity and creates nothing. If Identity is empty, Open
+	// accepts any existing key, or generates a new one.
 	Identity string
 
 	// KeyPrefix is the first part of all keys' labels. With different prefixes, nodes can share a
 	// token. Default "hizo/".
 	KeyPrefix string
-	// Timeout is the longest time for one operation and the wait for a session. Default 10 s.
+	// Timeout limits one operation, including the wait for a free session. Default 10 s.
 	Timeout time.Duration
-	// MaxSessions is the maximum number of concurrent operations. Default 8, at least 2. Signatures
-	// get a quarter of them, so they can't starve other operations.
+	// MaxSessions is the maximum number of concurrent operations. The default is 8 and the minimum
+	// is 2. Signing is limited to a quarter of the sessions, so that it can't starve other
+	// operations.
 	MaxSessions int
 }
 
@@ -73,28 +76,30 @@ func (c Config) token() string {
 
 // Seal implements seal.Seal with a PKCS#11 token.
 //
-// Besides the common errors of seal.Seal, an operation can return seal.ErrPIN or seal.ErrIdentity
-// after a reconnect, a *seal.UnsupportedError, and seal.ErrAmbiguous or seal.ErrExtractable for an
-// unusable key. After Config.Timeout it returns seal.ErrBusy or seal.ErrDevice.
+// Besides the common errors of seal.Seal, any operation can return:
+//   - seal.ErrPIN or seal.ErrIdentity, after a reconnect
+//   - seal.ErrAmbiguous or seal.ErrExtractable, for an unusable key
+//   - seal.ErrBusy or seal.ErrDevice, after Config.Timeout
+//   - a *seal.UnsupportedError
 type Seal struct {
 	cfg                Config
 	calls              callRunner
 	signatures, keyOps semaphore
-	refused            chan error
+	rejected           chan error
 
 	// The following fields are set by Open.
 	identity    *signer
 	serial      string
 	description seal.Description
 
-	// objects is locked for writing while a key is created or destroyed, for two reasons: a token
-	// accepts a second key with the same label, and SoftHSM 2.6.1 fails searches with
-	// CKR_GENERAL_ERROR meanwhile.
+	// objects is locked for writing while a key is created or destroyed, for two reasons. First, a
+	// token would let concurrent calls create two keys with the same label. Second, in SoftHSM
+	// 2.6.1 a search that runs during such a change fails with CKR_GENERAL_ERROR.
 	objects sync.RWMutex
-	can     capabilities // guarded by objects
+	can     capabilities // key types that the token supports; guarded by the objects lock
 
 	mu      sync.Mutex
-	pin     string // a string because miekg/pkcs11 requires one; can't be wiped
+	pin     string // can't be wiped, because miekg/pkcs11 requires the PIN as a string
 	conn    *connection
 	closing <-chan struct{} // closed once the previous connection has shut down
 	fatal   error           // permanent error that prevents reconnecting
@@ -105,8 +110,8 @@ var _ interface {
 	seal.Describer
 } = (*Seal)(nil)
 
-// Open logs in to the token and probes its capabilities, within three times Config.Timeout. It
-// generates the identity key if the token has none.
+// Open logs in to the token and tests its capabilities. It generates the identity key if the token
+// has none. Open times out after three times Config.Timeout.
 //
 // It returns ErrConfig, ErrFull, a *seal.UnsupportedError, an error of seal.ReadSecretFile for the
 // PIN file, seal.ErrPIN, seal.ErrNoToken, seal.ErrAmbiguous, seal.ErrIdentity, seal.ErrExtractable,
@@ -154,10 +159,11 @@ func (c *Config) load() (pin string, err error) {
 
 func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	s := &Seal{
-		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout}, refused: make(chan error, 1),
+		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout}, rejected: make(chan error, 1),
 		signatures: make(semaphore, cfg.signSessions()), keyOps: make(semaphore, cfg.MaxSessions-cfg.signSessions()),
 	}
-	// one Timeout each for the login, the probes and the identity key
+	// Allow one cfg.Timeout for each of three steps: logging in, testing the token's capabilities,
+	// and setting up the identity key.
 	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout)
 	defer cancel()
 	err = s.calls.run(ctx, s.keyOps, func() error {
@@ -169,7 +175,9 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 			err = s.prepare(conn)
 		}
 		s.mu.Lock()
-		if err = cmp.Or(err, s.fatal); err == nil { // s.fatal is set if Open has already returned
+		// Discard the connection if s.fatal is set, which means that Open has already timed out and
+		// closed the seal.
+		if err = cmp.Or(err, s.fatal); err == nil {
 			s.conn = conn
 		}
 		s.mu.Unlock()
@@ -184,8 +192,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	return s, nil
 }
 
-// prepare checks that the token is the expected one and supports the keys that a node needs. Only
-// then does it create an identity key.
+// prepare checks that the token is the expected one and supports the keys that a node needs. If
+// both checks pass and the token has no identity key, prepare creates one.
 func (s *Seal) prepare(c *connection) (err error) {
 	if err := c.findIdentity(); err != nil {
 		return err
@@ -196,8 +204,8 @@ func (s *Seal) prepare(c *connection) (err error) {
 		}
 	}
 	if s.can, err = c.probeCapabilities(); err != nil {
-		// A token that can't create more keys, for example a full one, remains usable if it already
-		// holds this node's keys.
+		// Testing the capabilities creates temporary keys, so it fails on a token that is full, for
+		// example. Such a token is still usable if it already holds this node's keys.
 		if errors.Is(err, seal.ErrDevice) ||
 			c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
@@ -234,8 +242,8 @@ func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 	})
 }
 
-// do runs f. If the device fails, do runs f once more on a new connection, unless the outcome of
-// the first run is unknown.
+// do runs f on the current connection. If the device fails, do reconnects and retries f once. It
+// does not retry if the first attempt may have taken effect (unknownOutcomeError).
 func (s *Seal) do(ctx context.Context, l semaphore, f func(*connection) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -259,7 +267,7 @@ func (s *Seal) do(ctx context.Context, l semaphore, f func(*connection) error) e
 	})
 }
 
-// connection returns the connection. It connects again if the last one was dropped.
+// connection returns the current connection to the token, and reconnects if there is none.
 func (s *Seal) connection(ctx context.Context) (*connection, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -270,8 +278,9 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 		return s.conn, nil
 	}
 	if s.closing != nil {
-		// C_Initialize works only after the old crypto11 context has been closed, which never
-		// happens if a call hangs in the module.
+		// Wait for the previous connection to close, because the module can't be initialized again
+		// before that. The wait needs a timeout, because a hung call keeps that connection open
+		// forever.
 		select {
 		case <-s.closing:
 			s.closing = nil
@@ -290,7 +299,7 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 		s.closing = conn.close()
 		if errors.Is(err, seal.ErrPIN) {
 			s.fatal = err
-			s.refused <- err
+			s.rejected <- err
 		}
 		return nil, err
 	}
@@ -298,7 +307,7 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 	return conn, nil
 }
 
-// resume logs in again if the token is still the one that Open found.
+// resume logs in on a new connection, but only if the token is the same one that Open used.
 func (s *Seal) resume(c *connection) error {
 	if c.token.SerialNumber != s.serial {
 		return fmt.Errorf("%s: %w (its serial number is %q instead of %q, so no PIN was tried; if the keys were moved to it, restart the node)",
@@ -328,9 +337,9 @@ func (s *Seal) drop(conn *connection) {
 	}
 }
 
-// Refused returns a channel that delivers one error, matching seal.ErrPIN, if the token rejects the
-// PIN during a reconnect. The seal is unusable from then on.
-func (s *Seal) Refused() <-chan error { return s.refused }
+// Rejected returns a channel that delivers one error, matching seal.ErrPIN, if the token rejects
+// the PIN during a reconnect. The seal is unusable from then on.
+func (s *Seal) Rejected() <-chan error { return s.rejected }
 
 // Describe implements seal.Describer.
 func (s *Seal) Describe() seal.Description { return s.description }
@@ -341,14 +350,15 @@ func (*Seal) Kind() seal.Kind { return seal.PKCS11 }
 // Identity implements seal.Seal.
 func (s *Seal) Identity() crypto.Signer { return s.identity }
 
-// CreateKey implements seal.Seal. It returns seal.ErrKeyExists, ErrFull and the errors listed at
-// Seal. After seal.ErrDevice, the key may exist.
+// CreateKey implements seal.Seal. It returns seal.ErrKeyExists, ErrFull and the errors documented
+// on the Seal type. After seal.ErrDevice, the key may or may not have been created.
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	// seal.WriteFile calls CreateKey for an existing key at each checkpoint. Check first without
-	// the exclusive lock, which waits for all other calls.
+	// The key usually exists already, because seal.WriteFile calls CreateKey on every write. Check
+	// for that under the shared lock first, because taking the exclusive lock waits for all other
+	// calls.
 	absent := func(s session) error { return s.checkAbsent(h) }
 	if err := s.read(ctx, absent); err != nil {
 		return err
@@ -365,8 +375,8 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// Wrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrTooLarge and the errors listed at
-// Seal.
+// Wrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrTooLarge and the errors documented
+// on the Seal type.
 func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -377,7 +387,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	// Copy the input: after a timeout the call keeps running, while the caller may wipe or reuse
 	// the input.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
-	defer clear(plaintext) // a call that outlives its timeout then wraps zeros; its result is discarded
+	// if the call is still running, it encrypts zeros, but its result is discarded anyway
+	defer clear(plaintext)
 	out := make(chan []byte, 1)
 	err := s.read(ctx, func(s session) error {
 		k, err := s.key(h)
@@ -396,8 +407,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	return <-out, nil
 }
 
-// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors listed at
-// Seal.
+// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors documented on
+// the Seal type.
 func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -421,7 +432,7 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	return <-out, nil
 }
 
-// DestroyKey implements seal.Seal. It returns the errors listed at Seal.
+// DestroyKey implements seal.Seal. It returns the errors documented on the Seal type.
 func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
@@ -431,7 +442,7 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// Keys implements seal.Seal. It returns the errors listed at Seal.
+// Keys implements seal.Seal. It returns the errors documented on the Seal type.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	out := make(chan []seal.Handle, 1)
 	err := s.read(ctx, func(s session) error {
@@ -448,13 +459,13 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 }
 
 // Healthy implements seal.Seal. It reconnects if the connection was lost. It returns the errors
-// listed at Seal.
+// documented on the Seal type.
 func (s *Seal) Healthy(ctx context.Context) error {
 	return s.read(ctx, session.checkAlive)
 }
 
-// Close closes all sessions, which logs out. It waits for running operations, and returns
-// seal.ErrDevice if they outlast Config.Timeout.
+// Close closes all sessions, which also logs out of the token. It waits for running operations, and
+// returns seal.ErrDevice if they take longer than Config.Timeout.
 func (s *Seal) Close() error {
 	s.mu.Lock()
 	conn, closing := s.conn, s.closing
@@ -485,8 +496,8 @@ type signer struct {
 // Public implements crypto.Signer.
 func (s *signer) Public() crypto.PublicKey { return s.public }
 
-// Sign implements crypto.Signer. It ignores random, because the token has its own generator. It
-// returns seal.ErrDigest and the errors listed at Seal.
+// Sign implements crypto.Signer. It ignores the `random` argument, because the token has its own
+// random number generator. It returns seal.ErrDigest and the errors documented on the Seal type.
 func (s *signer) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err

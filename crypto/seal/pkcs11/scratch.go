@@ -12,22 +12,23 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Scratch is a namespace in a token for temporary test keys. Their labels begin with "check-",
-// seven random characters and "/", so no node and no other Scratch uses them. It is not safe for
-// concurrent use.
+// Scratch is a namespace for temporary test keys in an HSM token. The keys' labels have the prefix
+// "check-XXXXXXX/", where each X is random, so they cannot collide with the keys of a node or of
+// another Scratch. A Scratch is not safe for concurrent use.
 type Scratch struct {
 	cfg         Config
 	pin         string
 	description seal.Description
 	used        bool  // whether the token may hold keys of this Scratch
-	refused     error // PIN rejection that prevents further logins
+	rejected    error // set once the token has rejected the PIN; prevents further logins
 }
 
 // NewScratch reads the PIN, but does not contact the token. It ignores cfg.KeyPrefix and
 // cfg.Identity. It returns ErrConfig, seal.ErrPIN for an empty PIN file, or an error of
 // seal.ReadSecretFile.
 func NewScratch(cfg Config) (*Scratch, error) {
-	// With this prefix, the label of a share's key has 40 bytes, the maximum of a YubiHSM 2.
+	// Keep the prefix short, because a YubiHSM 2 limits labels to 40 bytes. The longest label is
+	// this prefix plus the name of a key from seal.ShareHandle.
 	cfg.KeyPrefix, cfg.Identity = "check-"+rand.Text()[:7]+"/", ""
 	pin, err := cfg.load()
 	if err != nil {
@@ -36,11 +37,13 @@ func NewScratch(cfg Config) (*Scratch, error) {
 	return &Scratch{cfg: cfg, pin: pin}, nil
 }
 
-// Open is like the function Open, and returns the same errors. Each call returns a seal with the
-// same keys, until Clear. After seal.ErrPIN, it does not try the PIN again.
+// Open is like the package-level function Open, and returns the same errors. Every call returns a
+// seal with the same keys, until Clear is called. Once the token has rejected the PIN
+// (seal.ErrPIN), later calls do not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
-	// Log in separately first. If the rest of Open fails, Clear then knows whether there may be
-	// keys to delete, and whether the PIN is safe to use.
+	// Try the login as a separate step and remember the result, because Clear needs it even if
+	// opening the seal fails later. Clear must delete keys if the login succeeded, and must not
+	// retry a PIN that was rejected.
 	var found seal.Description
 	if err := s.withLogin(func(s session) error { found = s.describe(); return nil }); err != nil {
 		return nil, err
@@ -53,8 +56,9 @@ func (s *Scratch) Open() (*Seal, error) {
 func (s *Scratch) Describe() seal.Description { return s.description }
 
 // Clear deletes all keys of the Scratch, including the identity key. Call it even after Open has
-// failed. Close the seals first, because a canceled call may still be creating a key. An error
-// wraps the token's, and names the label prefix of the keys that may remain.
+// failed. Before calling it, close the seals that Open returned, because a canceled call may still
+// be creating a key. On failure, the returned error wraps the token's error and names the label
+// prefix of the keys that may remain.
 func (s *Scratch) Clear() error {
 	if !s.used {
 		return nil
@@ -74,8 +78,8 @@ func (s *Scratch) Clear() error {
 
 // withLogin runs f on a separate, logged-in connection.
 func (s *Scratch) withLogin(f func(session) error) error {
-	if s.refused != nil {
-		return s.refused
+	if s.rejected != nil {
+		return s.rejected
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*s.cfg.Timeout)
 	defer cancel()
@@ -91,7 +95,7 @@ func (s *Scratch) withLogin(f func(session) error) error {
 		return c.withSession(f)
 	})
 	if errors.Is(err, seal.ErrPIN) {
-		s.refused = err
+		s.rejected = err
 	}
 	return err
 }

@@ -41,7 +41,8 @@ func (s session) wrap(k key, plaintext, aad []byte) ([]byte, error) {
 	if err != nil {
 		return nil, classify(needGCM, err)
 	}
-	// AWS CloudHSM overwrites the IV with its own. Luna in FIPS mode appends one.
+	// Check that the token used the given IV. AWS CloudHSM overwrites the IV with its own, and a
+	// Luna HSM in FIPS mode appends its own IV to the output.
 	if len(sealed) != len(plaintext)+seal.TagSize || !bytes.Equal(params.IV(), nonce) {
 		return nil, &seal.UnsupportedError{Lacks: needGCM, Err: errors.New("it chose another IV or length")}
 	}
@@ -51,7 +52,8 @@ func (s session) wrap(k key, plaintext, aad []byte) ([]byte, error) {
 func (s session) unwrap(k key, record, aad []byte) ([]byte, error) {
 	plaintext, err := s.decrypt(k, record, aad)
 	if k.format == seal.FormatAES && isAmbiguousCode(err) && s.roundTrip(k, 16) == nil {
-		// the device works, so the record must be invalid
+		// The error code could mean either a device failure or an invalid ciphertext. A test
+		// encryption and decryption just succeeded, so the ciphertext must be invalid.
 		return nil, fmt.Errorf("%w (%w)", seal.ErrAuth, tokenError(err))
 	}
 	return plaintext, err

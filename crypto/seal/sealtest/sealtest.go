@@ -33,20 +33,21 @@ type Device struct {
 	Open func(t *testing.T) seal.Seal
 }
 
-// Run tests one kind of seal. device returns a new Device.
+// Run runs the test suite against one kind of seal. The `device` function must return a new Device
+// on each call.
 func Run(t *testing.T, device func(t *testing.T) Device) {
 	for _, test := range []struct {
 		name string
 		run  func(*testing.T, Device)
 	}{
 		{"identity signs", identitySigns},
-		{"identity refuses other digests", identityRefuses},
+		{"identity rejects other digests", identityRejects},
 		{"identity survives reopening", identitySurvives},
 		{"identity serves TLS", identityTLS},
 		{"wrap and unwrap", wrapUnwrap},
 		{"ciphertexts differ", ciphertextsDiffer},
-		{"a changed ciphertext is refused", changed},
-		{"another aad or key is refused", misplaced},
+		{"a changed ciphertext is rejected", changed},
+		{"another aad or key is rejected", misplaced},
 		{"missing key", missingKey},
 		{"key exists", keyExists},
 		{"destroyed permanently", destroyed},
@@ -119,7 +120,7 @@ func identitySigns(t *testing.T, d Device) {
 	}
 }
 
-func identityRefuses(t *testing.T, d Device) {
+func identityRejects(t *testing.T, d Device) {
 	s := open(t, d)
 	for _, c := range []struct {
 		n    int

@@ -22,7 +22,7 @@ var (
 	pinFile = flag.String("pin-file", "", "file with the token's PIN")
 	device  = flag.String("tpm", "", "TPM to test instead of a PKCS#11 token")
 	dir     = flag.String("dir", ".",
-		"directory that remembers a refused PIN, and keys in a TPM, from one run to the next")
+		"directory that remembers a rejected PIN, and keys in a TPM, from one run to the next")
 )
 
 // token is a real token, which may hold the keys of other applications.
@@ -47,7 +47,7 @@ func chosenToken(t *testing.T) token {
 		t.Skip("needs a PKCS#11 module or a TPM: run make e2e SUITE=token")
 	}
 	scratch, err := pkcs11.NewScratch(pkcs11.Config{
-		Module: *module, TokenLabel: *label, PINFile: *pinFile, RefusalFile: filepath.Join(*dir, "pin-refused"),
+		Module: *module, TokenLabel: *label, PINFile: *pinFile, RejectionFile: filepath.Join(*dir, "pin-rejected"),
 	})
 	if err != nil {
 		t.Fatal(err)

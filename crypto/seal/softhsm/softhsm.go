@@ -1,5 +1,5 @@
-// Package softhsm creates SoftHSM2 tokens, for development and tests. SoftHSM2 is software with a
-// PKCS#11 interface. Its keys are in files, and only the PIN protects them.
+// Package softhsm creates SoftHSM2 tokens, for development and tests. SoftHSM2 emulates an HSM in
+// software. It stores its keys in files, and only the PIN protects them.
 package softhsm
 
 import (
@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// ConfEnv is the environment variable with the path of SoftHSM2's configuration. The module reads
-// it when a process initializes it.
+// ConfEnv is the environment variable that holds the path of SoftHSM2's configuration file. The
+// SoftHSM2 module reads the variable when the module is initialized.
 const ConfEnv = "SOFTHSM2_CONF"
 
 var (
@@ -34,13 +34,13 @@ var (
 	ErrLabel = errors.New("a token label has 1 to 32 characters of a-z, A-Z, 0-9, '-' and '_'")
 )
 
-// Token holds what a process needs to use a token.
+// Token describes a SoftHSM2 token, with everything that a process needs to open it.
 type Token struct {
 	Module  string // path of the PKCS#11 library
 	Conf    string // path of softhsm2.conf; see Env
 	Label   string
 	Serial  string
-	PINFile string // file with mode 0600; empty if the caller chose the PIN
+	PINFile string // file with the generated PIN (mode 0600); empty if the caller chose the PIN
 }
 
 // Env returns the environment variable that a process needs to use the token: "SOFTHSM2_CONF=path".
@@ -79,15 +79,15 @@ var mu sync.Mutex
 //
 // Provision does not run softhsm2-util, because that would show the PIN in the list of processes.
 // The PIN of the security officer is random and stored nowhere, so nobody can change the user's
-// PIN. After a crash there may be a PIN file, which the next call replaces, or a token without a
-// PIN, which the next call reports.
+// PIN. A crash can leave a PIN file without a token, and the next call then replaces the file. A
+// crash can also leave a token without a PIN, which the next call reports as an error.
 func Provision(dir, label string) (Token, error) {
 	return provision(dir, label, nil)
 }
 
-// ProvisionPIN is like Provision, with a PIN that the caller stores. Token.PINFile is empty. An
-// existing token is returned without a check of its PIN. It returns ErrPIN and the errors of
-// Provision.
+// ProvisionPIN is like Provision, but uses the given PIN and does not store it, so Token.PINFile is
+// empty. If the token already exists, it is returned without checking the PIN. ProvisionPIN returns
+// ErrPIN if the PIN has an invalid length, and the errors of Provision.
 func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
 	if pin.Len() < minPIN || pin.Len() > maxPIN {
 		return Token{}, fmt.Errorf("provision SoftHSM2 token %s: %w", label, ErrPIN)
@@ -166,8 +166,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	if given != nil {
 		pin = *given
 	} else if err := durable.WriteFile(t.PINFile, []byte(pin+"\n")); err != nil {
-		// Write the PIN before the token is created. After a crash in between, the next call writes
-		// a new PIN file.
+		// The PIN file is written before the token is created, so that a crash in between cannot
+		// leave a token whose PIN is lost.
 		return Token{}, err
 	}
 	if err := ctx.InitToken(free.id, soPIN, label); err != nil {
@@ -178,7 +178,7 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 		return Token{}, err
 	}
 	if len(after) != len(before)+1 {
-		return Token{}, ErrBusy // the module was initialized with another configuration
+		return Token{}, ErrBusy // no token appeared in dir, so the module is using another configuration
 	}
 	if slots, err = list(ctx); err != nil {
 		return Token{}, err
@@ -194,7 +194,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	return t, nil
 }
 
-// load initializes the module with a configuration, unless this process has already done that.
+// load loads the SoftHSM2 module and initializes it with the given configuration file, unless this
+// process has already initialized the module.
 func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	ctx := pkcs11.New(module)
 	if ctx == nil {
@@ -239,7 +240,8 @@ type slot struct {
 	pinSet bool
 }
 
-// list returns the slots by the label of their token. The free slot has the label "".
+// list returns the module's slots, keyed by the label of their token. The slot that is free for a
+// new token has the key "".
 func list(ctx *pkcs11.Ctx) (map[string]slot, error) {
 	ids, err := ctx.GetSlotList(true)
 	if err != nil {

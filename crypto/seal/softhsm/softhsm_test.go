@@ -67,7 +67,7 @@ func TestProvision(t *testing.T) {
 	}
 }
 
-func TestProvisionRefuses(t *testing.T) {
+func TestProvisionRejects(t *testing.T) {
 	dir := t.TempDir()
 	token := provision(t, dir, "node")
 	for _, label := range []string{"", "a b", "../x", "ä", strings.Repeat("x", 33), "x\n"} {
@@ -83,8 +83,8 @@ func TestProvisionRefuses(t *testing.T) {
 	}
 }
 
-// While a seal in this process uses one token directory, Provision must reject another directory,
-// because the token would be created in the first.
+// While a seal in this process uses one token directory, Provision must reject any other directory.
+// SoftHSM would otherwise create the new token in the directory that is already in use.
 func TestProvisionInBusyProcess(t *testing.T) {
 	dir := t.TempDir()
 	token := provision(t, dir, "node")

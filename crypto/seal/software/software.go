@@ -1,5 +1,6 @@
-// Package software is a seal without hardware, for development. Its keys are in an unencrypted
-// file, so anyone who can read the file has the keys. Nodes log a warning at every start.
+// Package software implements seal.Seal without hardware, for development. Its keys are in an
+// unencrypted file, so anyone who can read the file has the keys. A node that uses it logs a
+// warning at every start.
 //
 // The file is JSON with mode 0600:
 //
@@ -39,7 +40,7 @@ var ErrFile = errors.New(
 
 type file struct {
 	Format   int                    `json:"format"`
-	Identity []byte                 `json:"identity"` // PKCS#8
+	Identity []byte                 `json:"identity"` // the identity key in PKCS#8 form
 	Keys     map[seal.Handle][]byte `json:"keys"`
 }
 
@@ -102,7 +103,7 @@ func Open(path string) (_ *Seal, err error) {
 func (s *Seal) load(content []byte) error {
 	var f file
 	if err := json.Unmarshal(content, &f); err != nil || f.Format != fileFormat {
-		return ErrFile // omit the cause, which could quote secrets from the file
+		return ErrFile // omit the underlying error, whose message could quote secrets from the file
 	}
 	defer clear(f.Identity)
 	parsed, err := x509.ParsePKCS8PrivateKey(f.Identity)
@@ -127,7 +128,7 @@ func (s *Seal) load(content []byte) error {
 	return nil
 }
 
-// write replaces the file. The caller holds mu, except in Open.
+// write replaces the key file. The caller must hold s.mu, unless the caller is Open.
 func (s *Seal) write(keys map[seal.Handle][]byte) error {
 	identity, err := x509.MarshalPKCS8PrivateKey(s.identity.key)
 	if err != nil {
@@ -265,8 +266,8 @@ func (s *Seal) Healthy(ctx context.Context) error {
 	return err
 }
 
-// Close wipes the wrapping keys in memory and unlocks the file. It returns the error of closing the
-// lock file, and nil on later calls.
+// Close wipes the wrapping keys in memory and unlocks the key file. It returns any error from
+// closing the lock file. Further calls do nothing and return nil.
 func (s *Seal) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

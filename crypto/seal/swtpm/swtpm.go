@@ -26,12 +26,12 @@ const (
 // TPM is a swtpm child process, which is killed when this process exits. Its methods must not be
 // called concurrently.
 type TPM struct {
-	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others
-	// wait.
+	// Socket is the path of the TPM's Unix socket, for use as tpm.Config.Device. swtpm serves one
+	// connection at a time, and other connections wait.
 	Socket string
 
 	dir     string
-	temp    string // temporary directory for the socket, if the path of dir is too long
+	temp    string // temporary directory for the socket, used if a socket path in dir would be too long
 	process *os.Process
 	done    chan struct{} // closed when the process has ended
 }
@@ -59,7 +59,8 @@ func Start(dir string) (*TPM, error) {
 	}
 	t := &TPM{dir: dir, Socket: filepath.Join(dir, "socket")}
 	if len(t.Socket) > maxSocketPath {
-		if t.temp, err = os.MkdirTemp("/tmp", "hizo-swtpm"); err != nil { // $TMPDIR may be too long as well
+		// not $TMPDIR, whose path may also be too long for a socket
+		if t.temp, err = os.MkdirTemp("/tmp", "hizo-swtpm"); err != nil {
 			return nil, err
 		}
 		t.Socket = filepath.Join(t.temp, "socket")
@@ -73,7 +74,8 @@ func Start(dir string) (*TPM, error) {
 // PowerOn restarts the TPM after PowerOff, on the same socket, with its PCRs reset. It returns an
 // error if swtpm can't be started, or does not accept connections.
 func (t *TPM) PowerOn() error {
-	// The paths are relative, because swtpm's options can't hold a comma.
+	// Pass relative paths, because the directory's path may contain a comma, which swtpm would
+	// treat as an option separator.
 	cmd := exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir=.,mode=0600", "--flags",
 		"not-need-init,startup-clear",
 		"--server", "type=unixio,mode=0600,path="+filepath.Join(t.temp, "socket"))
@@ -83,7 +85,7 @@ func (t *TPM) PowerOn() error {
 	started, done := make(chan error), make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // the kernel sends Pdeathsig when the thread that started the process ends
+		runtime.LockOSThread() // keep this thread alive, because Pdeathsig kills swtpm when the thread exits
 		defer runtime.UnlockOSThread()
 		started <- cmd.Start()
 		_ = cmd.Wait() // swtpm exits on a signal, so Wait's error is expected
@@ -108,8 +110,8 @@ func (t *TPM) PowerOn() error {
 	}
 }
 
-// PowerOff stops the TPM as a power loss does: without TPM2_Shutdown. It lets swtpm finish writing
-// its file.
+// PowerOff simulates a power loss: it stops the TPM without TPM2_Shutdown. The swtpm process is
+// still allowed to finish writing its state file.
 func (t *TPM) PowerOff() {
 	if t.process == nil {
 		return

@@ -19,12 +19,14 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// MaxPCR is the highest PCR number. PCRs count from 0.
+// MaxPCR is the highest number of a platform configuration register (PCR). PCRs count from 0.
 const MaxPCR = 23
 
 const (
 	approvalAlgorithm = "ecdsa-p256-sha256"
-	policyRef         = "hizo/seal/tpm/boot/v1" // so signatures for other programs are not valid here
+	// policyRef is included in the signed data of each approval, so that a signature made for
+	// another program is not a valid approval.
+	policyRef = "hizo/seal/tpm/boot/v1"
 )
 
 var errApprover = errors.New("the approver's key must be a P-256 key")
@@ -32,7 +34,7 @@ var errApprover = errors.New("the approver's key must be a P-256 key")
 // BootState maps PCR numbers to their SHA-256 values.
 type BootState map[uint][32]byte
 
-// String returns the form "7=HEX,9=HEX".
+// String formats the boot state as "7=HEX,9=HEX", sorted by PCR number.
 func (s BootState) String() string {
 	var parts []string
 	for _, pcr := range slices.Sorted(maps.Keys(s)) {
@@ -41,8 +43,9 @@ func (s BootState) String() string {
 	return strings.Join(parts, ",")
 }
 
-// ParseBootState parses a result of BootState.String. It returns an error unless text names at
-// least one PCR, each from 0 to MaxPCR, only once, and with 64 hex digits.
+// ParseBootState parses a result of BootState.String. The text must name at least one PCR. Each PCR
+// must be in the range 0 to MaxPCR, appear only once, and have a value of 64 hex digits. Any other
+// text is an error.
 func ParseBootState(text string) (BootState, error) {
 	state := BootState{}
 	for part := range strings.SplitSeq(text, ",") {
@@ -75,8 +78,8 @@ func (s BootState) policy() tpm2.PolicyPCR {
 	return tpm2.PolicyPCR{Pcrs: selectPCRs(pcrs...), PcrDigest: tpm2.TPM2BDigest{Buffer: sum.Sum(nil)}}
 }
 
-// digests returns the digest of the state's policy, and the digest that the approver signs (part 3,
-// 23.16).
+// digests returns two digests: that of the TPM policy for this boot state, and the one that must be
+// signed to approve the state (TPM 2.0 Library, Part 3, section 23.16).
 func (s BootState) digests() (policy, signed []byte, err error) {
 	policy, err = policyDigest(s.policy())
 	sum := sha256.Sum256(slices.Concat(policy, []byte(policyRef)))
@@ -93,9 +96,9 @@ func policyDigest(command tpm2.PolicyCommand) ([]byte, error) {
 }
 
 // Approve signs a boot state for TPM2_PolicyAuthorize (TPM 2.0 Library, Part 3, section 23.16). It
-// needs no TPM. The approval never expires, and is valid for all seals with this approver. It
-// returns an error if key is not on P-256. The result is one line, with r and s as 64 hex digits
-// each:
+// needs no TPM. The approval never expires, and is valid for all seals that have this key as their
+// Boot.Approver. It returns an error if key is not a P-256 key. The result is one line, which ends
+// with the signature values r and s as 64 hex digits each:
 //
 //	STATE ecdsa-p256-sha256 RS
 func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {
@@ -113,14 +116,14 @@ func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {
 	return fmt.Sprintf("%s %s %064x%064x", state, approvalAlgorithm, r, s), nil
 }
 
-// findApproval returns the approver's signature of a state, or a *BootError. Invalid lines are
-// skipped.
+// findApproval searches the approvals file for a valid signature of the boot state, and returns
+// that signature. It returns a *BootError if there is none. Invalid lines are skipped.
 func (b *Boot) findApproval(state BootState, digest []byte) ([]byte, error) {
 	content, err := os.ReadFile(b.Approvals)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("seal.tpm.boot.approvals_file: %w", err)
 	}
-	var refusal error = &BootError{state, b.Approvals}
+	var rejection error = &BootError{state, b.Approvals}
 	wrong := false
 	for line := range strings.Lines(string(content)) {
 		digits, ok := strings.CutPrefix(strings.TrimSpace(line), state.String()+" "+approvalAlgorithm+" ")
@@ -135,7 +138,7 @@ func (b *Boot) findApproval(state BootState, digest []byte) ([]byte, error) {
 		wrong = true
 	}
 	if wrong {
-		refusal = fmt.Errorf("%w (its line for this state is damaged or signed by another key)", refusal)
+		rejection = fmt.Errorf("%w (its line for this state is damaged or signed by another key)", rejection)
 	}
-	return nil, refusal
+	return nil, rejection
 }

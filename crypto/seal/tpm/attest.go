@@ -9,8 +9,9 @@ import (
 
 var _ attest.Prover = (*Seal)(nil)
 
-// Certify implements attest.Prover. Attestations queue separately, so they can't starve signing and
-// wrapping. It returns the errors of attest.Certify and those listed at Seal.
+// Certify implements attest.Prover. Attestation calls have their own queue for the TPM, so they
+// can't starve signing and wrapping. Certify returns the errors of attest.Certify and those
+// documented on the Seal type.
 func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
 	nonce = slices.Clone(nonce) // copy, because the TPM operation may outlive this call
 	return call(ctx, s, s.proving, func(c *conn) (attest.Evidence, error) {
@@ -18,8 +19,8 @@ func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, erro
 	})
 }
 
-// Activate implements attest.Prover. It returns the errors of attest.Activate and those listed at
-// Seal.
+// Activate implements attest.Prover. It returns the errors of attest.Activate and those documented
+// on the Seal type.
 func (s *Seal) Activate(ctx context.Context, credential attest.Credential) ([]byte, error) {
 	credential = attest.Credential{Blob: slices.Clone(credential.Blob), Seed: slices.Clone(credential.Seed)}
 	return call(ctx, s, s.proving, func(c *conn) ([]byte, error) { return attest.Activate(c, credential) })

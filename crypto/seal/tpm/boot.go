@@ -9,12 +9,14 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Boot binds a seal to the boot state. The TPM then releases the password of the keys only if the
-// approver has signed the current values of the PCRs. That is checked once, by Open.
+// Boot binds a seal to the machine's boot state, which is the values of a set of PCRs. The TPM then
+// releases the password of the seal's keys only if the current PCR values have been signed with the
+// Approver key. The check happens only once, in Open.
 type Boot struct {
-	Approver  *ecdsa.PublicKey // P-256 key that signs approvals; fixed when the seal is created
-	PCRs      []uint           // PCR numbers (0 to 23) in the SHA-256 bank; may be changed later
-	Approvals string           // path of a file with lines from Approve; not secret
+	// P-256 key that verifies approvals; can't be changed after the seal is created
+	Approver  *ecdsa.PublicKey
+	PCRs      []uint // PCR numbers (0 to 23) in the SHA-256 bank; may be changed later
+	Approvals string // path of a file with one approval (see Approve) per line; not secret
 }
 
 // ErrBinding means that Config.Boot differs from the setting that the seal was created with.
@@ -26,17 +28,18 @@ type BootError struct {
 	Approvals string
 }
 
-// Error gives the command that approves the state.
+// Error returns a message that includes the command for approving the boot state.
 func (e *BootError) Error() string {
 	return fmt.Sprintf("this boot state is not approved; if you expect it, as after an update, run `hizod tpm approve --key KEY %s` "+
 		"where the approver's key is, and add its output to %s", e.State, e.Approvals)
 }
 
-// bound holds the keys' password when the seal is bound to the boot state. It is a TPM sealed data
-// object whose policy is TPM2_PolicyAuthorize with the approver's key.
+// bound holds the password of the seal's keys, if the seal is restricted to approved boot states.
+// The password is stored as a TPM sealed data object, whose policy is TPM2_PolicyAuthorize with the
+// approver's key.
 type bound struct {
-	Parent   []byte `json:"parent"`   // name of the storage key
-	Approver []byte `json:"approver"` // name of the approver's key
+	Parent   []byte `json:"parent"`   // TPM name (hash) of the storage key that encrypts Password
+	Approver []byte `json:"approver"` // TPM name (hash) of the approver's key
 	Password blob   `json:"password"`
 }
 
@@ -74,8 +77,8 @@ func (c *conn) bind(parent storage) (*bound, error) {
 	return &bound{parent.Name, name.Buffer, sealed}, err
 }
 
-// readPassword returns the keys' password from the state file, or from the TPM if the seal is bound
-// to the boot state.
+// readPassword returns the password that protects the seal's keys. It comes from the state file,
+// unless the seal is bound to the boot state, in which case the TPM must release it.
 func (c *conn) readPassword() (password []byte, err error) {
 	if (c.state.Bound == nil) != (c.cfg.Boot == nil) {
 		return nil, ErrBinding
@@ -134,8 +137,8 @@ func (c *conn) unseal() ([]byte, error) {
 	return r.OutData.Buffer, nil
 }
 
-// verifyApproval lets the TPM verify the approval of a state, and returns the TPM2_PolicyAuthorize
-// command with the resulting ticket.
+// verifyApproval has the TPM verify the signature that approves a boot state. It returns a
+// TPM2_PolicyAuthorize command that carries the TPM's proof of that verification (a ticket).
 func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	public, name, err := c.cfg.Boot.approver()
 	if err != nil {
@@ -152,8 +155,8 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Load the key into the owner hierarchy, because tickets of the null hierarchy can't authorize
-	// a policy.
+	// Load the approver's key into the owner hierarchy. In the null hierarchy, the TPM would issue
+	// a verification ticket that TPM2_PolicyAuthorize does not accept.
 	key, err := tpm2.LoadExternal{InPublic: tpm2.New2B(public), Hierarchy: tpm2.TPMRHOwner}.Execute(c)
 	if err != nil {
 		return nil, err
@@ -176,9 +179,9 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	}, nil
 }
 
-// ReadBootState returns the current values of the PCRs of cfg.Boot, which must be set. It works
-// while the seal is open. It returns ErrAccess, seal.ErrDevice, or an error if the TPM has no
-// SHA-256 value for a PCR.
+// ReadBootState returns the current values of the PCRs listed in cfg.Boot, which must be set. It
+// can be called even while the seal is open. It returns ErrAccess, seal.ErrDevice, or an error if
+// the TPM has no SHA-256 value for a PCR.
 func ReadBootState(cfg Config) (state BootState, err error) {
 	err = (&Seal{cfg: cfg.withDefaults()}).withConn(func(c *conn) error {
 		state, err = c.bootState()

@@ -97,10 +97,10 @@ func TestPCRsKeepChanging(t *testing.T) {
 	_, cfg := machine(t)
 	cfg, set := tapped(t, cfg)
 	bindTo(t, &cfg)
-	refusals := 12
+	rejections := 12
 	set(func(command []byte, send func() []byte) []byte {
-		if codeOf(command) == tpm2.TPMCCUnseal && refusals > 0 {
-			refusals--
+		if codeOf(command) == tpm2.TPMCCUnseal && rejections > 0 {
+			rejections--
 			return []byte{0x80, 1, 0, 0, 0, 10, 0, 0, 0x01, 0x28}
 		}
 		return send()

@@ -71,8 +71,9 @@ func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	return cfg, func(next tap) { current.Store(next) }
 }
 
-// cutAt returns a tap that breaks the connection before command number step/2 or, if step is odd,
-// before that command's response. If lasting is true, the connection stays broken.
+// cutAt returns a tap that breaks the connection at command number step/2. For an even step it
+// breaks before the command is sent, and for an odd step before the response arrives. If `lasting`
+// is true, the connection stays broken.
 func cutAt(step int, lasting bool) tap {
 	now := -1
 	cut := func() bool { now++; return now == step || lasting && now > step }

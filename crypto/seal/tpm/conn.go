@@ -28,8 +28,8 @@ type conn struct {
 	device io.ReadWriteCloser
 }
 
-// withConn opens the device, runs f, and closes the device. The caller holds s.turn, or is the only
-// user of s.
+// withConn opens the TPM device, runs f, and closes the device. The caller must hold the s.turn
+// semaphore, or be the only user of s.
 func (s *Seal) withConn(f func(*conn) error) error {
 	device, err := dial(s.cfg)
 	switch {
@@ -51,7 +51,7 @@ func dial(cfg Config) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 	if info.Mode()&fs.ModeCharDevice != 0 {
-		// no deadline is needed: the driver has its own timeouts
+		// A TPM device file needs no deadline, because the kernel driver has its own timeouts.
 		return os.OpenFile(cfg.Device, os.O_RDWR|syscall.O_NOCTTY, 0)
 	}
 	for deadline := time.Now().Add(cfg.Timeout); ; time.Sleep(time.Millisecond) {
@@ -59,7 +59,8 @@ func dial(cfg Config) (io.ReadWriteCloser, error) {
 		if err == nil {
 			return c, c.SetDeadline(deadline)
 		}
-		if !errors.Is(err, syscall.EAGAIN) || time.Now().After(deadline) { // swtpm has a short listen backlog
+		// retry on EAGAIN, which occurs when swtpm's short listen backlog is full
+		if !errors.Is(err, syscall.EAGAIN) || time.Now().After(deadline) {
 			return nil, err
 		}
 	}
@@ -74,27 +75,28 @@ func (c *conn) Send(command []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w (TPM %s: %v)", seal.ErrDevice, c.cfg.Device, err)
 	}
 	c.pendingSince.Store(nil)
-	if response == nil { // go-tpm has stopped retrying the command
+	if response == nil { // the TPM stayed busy, and go-tpm gave up retrying the command
 		return nil, tpm2.TPMRCRetry
 	}
 	return response, nil
 }
 
-// A session encrypts the first parameter of a command, of its response, or both (TPM 2.0 Library,
-// part 1, 21).
+// These options make a session encrypt the first parameter of a command, of its response, or of
+// both (TPM 2.0 Library, Part 1, section 21).
 var (
 	encryptIn   = tpm2.AESEncryption(128, tpm2.EncryptIn)
 	encryptOut  = tpm2.AESEncryption(128, tpm2.EncryptOut)
 	encryptBoth = tpm2.AESEncryption(128, tpm2.EncryptInOut)
 )
 
-// session returns an HMAC session for one command. The password does not cross the bus.
+// session returns an HMAC session for one command. With such a session, the password itself is not
+// sent over the bus to the TPM.
 func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
 	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
 }
 
-// authorize returns the authorization for one command with a key or the NV index. The session needs
-// no salt, because its keys derive from a random password.
+// authorize returns the authorization for one command that uses a key or the NV index. The session
+// needs no salt, because its session keys are derived from a random password that can't be guessed.
 func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
@@ -103,9 +105,10 @@ func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 // unloads it.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
-// sweep flushes the handles left by an interrupted operation, because a TPM has room for only three
-// keys and three sessions. Other programs are not affected: a resource manager hides their handles,
-// and a TPM without one serves one program at a time.
+// sweep unloads the keys and sessions that an interrupted operation left in the TPM, which has room
+// for only three of each. This does not affect other programs. If the TPM is behind a resource
+// manager, other programs' handles are not visible here. Otherwise only one program can use the TPM
+// at a time.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
 		loaded, _ := c.handles(kind) // if the TPM has failed, the next command reports it
@@ -130,8 +133,8 @@ func (c *conn) handles(kind tpm2.TPMHT) ([]tpm2.TPMHandle, error) {
 	return list.Handle, nil
 }
 
-// readPublic returns the public part of a key, or ErrOtherTPM if the handle holds no key or another
-// one.
+// readPublic returns the public part of a key. It returns ErrOtherTPM if the handle is empty or
+// holds a different key.
 func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
 	r, err := tpm2.ReadPublic{ObjectHandle: key.Handle}.Execute(c)
 	if isAny(err, tpm2.TPMRCHandle) {
@@ -143,8 +146,8 @@ func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Compute the key's name locally. The response is not authenticated, so the name in it can't be
-	// trusted.
+	// Verify the key by computing its TPM name, a hash of its public part. The response also
+	// contains a name, but that can't be trusted, because the response is not authenticated.
 	if name, err := tpm2.ObjectName(public); err != nil || !bytes.Equal(name.Buffer, key.Name) {
 		return nil, ErrOtherTPM
 	}

@@ -21,8 +21,8 @@ var (
 	ErrOldFile = errors.New("the state file is older than the TPM's memory, or the other way round; put the newest one back, or " + rejoinAdvice)
 	// ErrFile means that the state file can't be parsed.
 	ErrFile = errors.New("the state file is damaged or from a newer version of Hizo; put the right file or version back, or " + rejoinAdvice)
-	// ErrLockout means that the TPM's dictionary attack protection blocks a storage key that
-	// another program created.
+	// ErrLockout means that the TPM's dictionary attack protection is blocking the use of the
+	// storage key. This can happen if another program created that key.
 	ErrLockout = errors.New("the TPM is in lockout after wrong passwords or power losses; " +
 		"wait until that ends, or run `tpm2_dictionarylockout --clear-lockout`")
 	// ErrOwner means that the password of the owner hierarchy is missing or wrong.
@@ -40,8 +40,8 @@ func isAny(err error, codes ...tpm2.TPMRC) bool {
 	return slices.ContainsFunc(codes, func(code tpm2.TPMRC) bool { return errors.Is(err, code) })
 }
 
-// explainError adds advice to the response codes whose meaning does not depend on the command (TPM
-// 2.0 Library, Part 2, section 6.6).
+// explainError adds an explanatory error to TPM response codes that mean the same for every command
+// (TPM 2.0 Library, Part 2, section 6.6).
 func explainError(err error) error {
 	var meaning error
 	switch {
@@ -60,7 +60,8 @@ func explainError(err error) error {
 	return fmt.Errorf("%w (%w)", meaning, err)
 }
 
-// asUnsupported turns the rejection of a command or an algorithm into a *seal.UnsupportedError.
+// asUnsupported returns a *seal.UnsupportedError if err means that the TPM does not support a
+// command or an algorithm. Otherwise it returns err.
 func asUnsupported(what string, err error) error {
 	if isAny(err, tpm2.TPMRCCommandCode, tpm2.TPMRCCurve, tpm2.TPMRCScheme, tpm2.TPMRCHash, tpm2.TPMRCSymmetric) {
 		return &seal.UnsupportedError{Lacks: what, Err: err}
@@ -68,7 +69,8 @@ func asUnsupported(what string, err error) error {
 	return err
 }
 
-// explainOwnerError explains the failure of a command that needs the owner's authorization.
+// explainOwnerError returns ErrOwner if err means that the TPM rejected the owner password.
+// Otherwise it returns err.
 func explainOwnerError(err error) error {
 	if isAny(err, tpm2.TPMRCBadAuth) {
 		return ErrOwner

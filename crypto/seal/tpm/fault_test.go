@@ -18,8 +18,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// restarts calls the functions off and on five times while 16 goroutines use the seal. Five is more
-// than the three power losses after which swtpm enters lockout.
+// restarts turns the TPM off and on five times, using the given functions, while 16 goroutines use
+// the seal. Five restarts are enough to expose a lockout, which swtpm can enter after three power
+// losses.
 func restarts(t *testing.T, s *Seal, off, on func()) {
 	intact := remember(t, s)
 	ctx, stop := context.WithCancel(t.Context())
@@ -55,9 +56,9 @@ func TestRestartUnderLoad(t *testing.T) {
 	restarts(t, open(t, cfg), chip.PowerOff, func() { must(t, chip.PowerOn()) })
 }
 
-// The kernel's resource manager needs a TPM driver, so a pseudo-terminal stands in for it. This
-// character device disappears in the middle of an operation and is replaced by a new one, while the
-// TPM keeps running.
+// The test uses a pseudo-terminal in place of the kernel's resource manager, which would need a TPM
+// driver. This character device disappears in the middle of an operation and is replaced by a new
+// one, while the TPM keeps running.
 func TestResourceManagerRestartUnderLoad(t *testing.T) {
 	_, direct := machine(t)
 	cfg := Config{Device: filepath.Join(t.TempDir(), "tpmrm0"), File: direct.File}
@@ -180,8 +181,8 @@ func TestOldStateFile(t *testing.T) {
 	must(t, intact(open(t, cfg)))
 }
 
-// The test simulates a crash at each step of the setup by breaking the connection: a seal that
-// can't reach its TPM can't clean up either.
+// The test simulates a crash at each step of the setup by breaking the connection to the TPM. Like
+// a crashed process, a seal without a connection can't clean up.
 func TestCrashAtEachStepOfSetUp(t *testing.T) {
 	_, direct := machine(t)
 	cfg, set := tapped(t, direct)
@@ -228,7 +229,7 @@ func TestCrashAtEachStepOfAChange(t *testing.T) {
 func TestFailedSetUpLeavesNothing(t *testing.T) {
 	_, cfg := machine(t)
 	cfg, set := tapped(t, cfg)
-	refuse := func(code tpm2.TPMCC, rc tpm2.TPMRC) error {
+	reject := func(code tpm2.TPMCC, rc tpm2.TPMRC) error {
 		set(func(command []byte, send func() []byte) []byte {
 			if codeOf(command) == code {
 				return []byte{0x80, 1, 0, 0, 0, 10, 0, 0, byte(rc >> 8), byte(rc)}
@@ -238,8 +239,8 @@ func TestFailedSetUpLeavesNothing(t *testing.T) {
 		defer holds(t, cfg, 0)
 		return tryOpen(cfg)
 	}
-	says(t, refuse(tpm2.TPMCCNVDefineSpace, tpm2.TPMRCNVSpace), ErrFull, "tpm2_evictcontrol")
-	err := refuse(tpm2.TPMCCHMAC, tpm2.TPMRCCommandCode)
+	says(t, reject(tpm2.TPMCCNVDefineSpace, tpm2.TPMRCNVSpace), ErrFull, "tpm2_evictcontrol")
+	err := reject(tpm2.TPMCCHMAC, tpm2.TPMRCCommandCode)
 	if e, ok := errors.AsType[*seal.UnsupportedError](err); !ok || e.Lacks != "TPM2_HMAC" {
 		t.Errorf("got %v, want the command that the TPM lacks", err)
 	}

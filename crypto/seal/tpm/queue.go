@@ -11,9 +11,10 @@ import (
 
 // semaphore admits one caller at a time, in order of arrival. A nil semaphore admits every caller.
 //
-// A TPM runs one command at a time, so every operation acquires Seal.turn. Signatures, wraps and
-// attestations first acquire a separate semaphore per kind. At most one operation of each kind
-// therefore waits for Seal.turn, and no kind can starve another kind or a health check.
+// A TPM runs one command at a time, so every operation acquires the Seal.turn semaphore. Signing,
+// wrapping and attestation each have an additional semaphore, which they acquire first. As a
+// result, at most one operation of each kind waits for Seal.turn, and no kind can starve another
+// kind or a health check.
 type semaphore chan struct{}
 
 func (l semaphore) enter(ctx context.Context) bool {
@@ -38,8 +39,8 @@ func (l semaphore) leave() {
 // seal.ErrDevice instead of seal.ErrBusy.
 const unresponsiveAfter = time.Second
 
-// call runs f with exclusive use of the TPM. It returns when ctx ends, even if f still runs. f may
-// run twice.
+// call runs f with exclusive use of the TPM. It returns as soon as ctx is done, even if f is still
+// running. After a failure, f may be run a second time.
 func call[T any](ctx context.Context, s *Seal, first semaphore, f func(*conn) (T, error)) (T, error) {
 	var none, value T
 	if err := ctx.Err(); err != nil {
@@ -81,9 +82,9 @@ func (s *Seal) timeoutError(ctx context.Context) error {
 	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
 }
 
-// run tries f up to twice. After a failure, the TPM's state is unknown: it may have restarted, been
-// replaced, or stored a write whose response was lost. The next attempt therefore first compares
-// the TPM with the state file.
+// run calls f, and retries once if the call fails. After a failure, the TPM's state is unknown: it
+// may have restarted, been replaced, or stored a write whose response was lost. So before the next
+// attempt, run checks that the TPM still matches the state file.
 func (s *Seal) run(ctx context.Context, f func(*conn) error) (err error) {
 	if s.lock == nil {
 		return seal.ErrClosed

@@ -14,9 +14,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// TPM handle ranges, from the TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal
-// picks random handles in the owner's ranges. If a handle is already in use, setup fails and leaves
-// that object unchanged.
+// These handle ranges come from the TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A
+// seal picks random handles in the ranges reserved for the TPM's owner. If a handle is already in
+// use, setup fails and leaves the existing object unchanged.
 const (
 	storageHandle       tpm2.TPMHandle = 0x81000001
 	firstKey, keyRange  tpm2.TPMHandle = 0x81020000, 0x7e0000
@@ -27,7 +27,9 @@ func keyTemplate(kind tpm2.TPMAlgID, parameters tpm2.TPMUPublicParms) tpm2.TPMTP
 	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters,
 		ObjectAttributes: tpm2.TPMAObject{
 			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
-			NoDA: true, // no dictionary attack lockout, which would count each power loss as a wrong password
+			// disable the dictionary attack lockout, which counts each power loss as a wrong
+			// password
+			NoDA: true,
 		}}
 }
 
@@ -50,8 +52,8 @@ func wrappingTemplate() tpm2.TPMTPublic {
 	}))
 }
 
-// setUp reads the state file. If it is missing or its setup was interrupted, setUp creates a new
-// seal.
+// setUp reads the state file. If the file is missing, or shows that an earlier setup was
+// interrupted, setUp creates a new seal.
 func (c *conn) setUp() (err error) {
 	c.state, err = readState(c.cfg.File)
 	switch {
@@ -63,15 +65,15 @@ func (c *conn) setUp() (err error) {
 			return err
 		}
 	}
-	// The password has no zero byte, because go-tpm's sessions truncate a password at the first
-	// one. A TPM accepts up to 32 bytes.
+	// Base64 encoding keeps zero bytes out of the password, because go-tpm's sessions truncate a
+	// password at the first zero byte. The result has 32 bytes, the most that a TPM accepts.
 	c.password = base64.RawStdEncoding.AppendEncode(nil, random(24))
 	c.state = state{Format: stateFormat, Unfinished: true, Index: firstIndex + rand.N(nvRange)}
 	if err = c.provision(); err != nil && c.state.Wrapping.Handle != 0 {
-		_ = c.remove() // if the cleanup fails, the file stays and the next Open retries
+		_ = c.remove() // if the cleanup fails, the state file remains and the next Open cleans up
 	}
 	clear(c.password)
-	c.password = nil // force a reload, so the first start takes the same path as later starts
+	c.password = nil // make Open read the password back, as it does on every later start
 	return err
 }
 
@@ -103,7 +105,8 @@ func (c *conn) provision() error {
 	}
 	h := firstKey + rand.N(keyRange-1)
 	c.state.Identity, c.state.Wrapping = object{h, identity.Name}, object{h + 1, wrapping.Name}
-	if err := c.state.write(c.cfg.File); err != nil { // record the handles before the TPM persists the keys
+	// save the handles first, so that the keys can be removed after a crash
+	if err := c.state.write(c.cfg.File); err != nil {
 		return err
 	}
 	for i, b := range []blob{identity, wrapping} {
@@ -129,7 +132,7 @@ func (c *conn) provision() error {
 		}),
 	}.Execute(c)
 	if err != nil {
-		return fmt.Errorf("make the NV index: %w", err)
+		return fmt.Errorf("create the NV index: %w", err)
 	}
 	return c.writeTable(map[seal.Handle][]byte{})
 }
@@ -191,7 +194,7 @@ func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error
 // programs use it too.
 type storage struct {
 	object
-	salt tpm2.AuthOption // option that salts a session with a secret that only the TPM can decrypt
+	salt tpm2.AuthOption // session option that adds a salt which only this TPM can decrypt
 }
 
 func (s storage) use(options ...tpm2.AuthOption) tpm2.AuthHandle {
@@ -214,8 +217,8 @@ func (c *conn) storageKey() (storage, error) {
 	return storage{object{storageHandle, name.Buffer}, tpm2.Salted(storageHandle, *public)}, nil
 }
 
-// makeStorageKey creates the storage key and persists it. Deriving it at each start would need the
-// owner's password each time.
+// makeStorageKey creates the storage key and persists it in the TPM. Otherwise the key would have
+// to be derived again at each start, which requires the owner password.
 func (c *conn) makeStorageKey(password []byte) (storage, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: owner(password), InPublic: tpm2.New2B(tpm2.ECCSRKTemplate)}.Execute(c)
 	if err != nil {
@@ -228,15 +231,15 @@ func (c *conn) makeStorageKey(password []byte) (storage, error) {
 	return c.storageKey()
 }
 
-// blob is an object outside the TPM, encrypted under the storage key.
+// blob is a TPM key or data object that is stored outside the TPM, encrypted under the storage key.
 type blob struct {
 	Name    []byte `json:"-"`
 	Public  []byte `json:"public"`
 	Private []byte `json:"private"`
 }
 
-// create creates a key, or a sealed data object if data is set. It does not load the result,
-// because some chips lack TPM2_CreateLoaded.
+// create creates a key, or a sealed data object if data is set. Loading the result is a separate
+// step, because some TPMs lack the combined TPM2_CreateLoaded command.
 func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),
@@ -248,7 +251,7 @@ func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data [
 	if isAny(err, tpm2.TPMRCBadAuth, tpm2.TPMRCAuthFail, tpm2.TPMRCAuthUnavailable) {
 		return blob{}, &seal.UnsupportedError{Lacks: "a storage key without a password at handle 0x81000001", Err: err}
 	} else if err != nil {
-		return blob{}, fmt.Errorf("make a key: %w", err)
+		return blob{}, fmt.Errorf("generate a key: %w", err)
 	}
 	public, err := r.OutPublic.Contents()
 	if err != nil {
@@ -261,7 +264,7 @@ func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data [
 	return blob{name.Buffer, r.OutPublic.Bytes(), r.OutPrivate.Buffer}, nil
 }
 
-// loadBlob loads an object. The caller flushes it.
+// loadBlob loads b into the TPM. The caller must unload the returned object with flush.
 func (c *conn) loadBlob(parent storage, b blob) (object, error) {
 	r, err := tpm2.Load{
 		ParentHandle: parent.use(), InPublic: tpm2.BytesAs2B[tpm2.TPMTPublic](b.Public),

@@ -26,20 +26,26 @@ const (
 
 // state is the content of the JSON state file.
 type state struct {
-	Format     string         `json:"format"`
-	Unfinished bool           `json:"unfinished,omitempty"` // setup has not ended, so nobody has used the keys
-	Identity   object         `json:"identity"`
-	Wrapping   object         `json:"wrapping"`
-	Index      tpm2.TPMHandle `json:"index"`              // holds the key of Table
-	Password   []byte         `json:"password,omitempty"` // of both keys and the index; absent with Bound
-	Bound      *bound         `json:"bound,omitempty"`
-	Table      []byte         `json:"table"` // nonce(12), encrypted JSON {handle: salt(32)}, tag(16)
+	Format string `json:"format"`
+	// Unfinished is true until the setup is complete. The keys are not used before then.
+	Unfinished bool   `json:"unfinished,omitempty"`
+	Identity   object `json:"identity"`
+	Wrapping   object `json:"wrapping"`
+	// handle of the TPM's nonvolatile storage (NV index) that holds the key for Table
+	Index tpm2.TPMHandle `json:"index"`
+	// Password protects the identity key, the wrapping key and the NV index. It is empty if Bound
+	// is set, because Bound then holds the password.
+	Password []byte `json:"password,omitempty"`
+	Bound    *bound `json:"bound,omitempty"`
+	// encrypted JSON map from key names to 32-byte salts: nonce(12) ciphertext tag(16)
+	Table []byte `json:"table"`
 }
 
 // object is a key or an NV index in the TPM.
 type object struct {
 	Handle tpm2.TPMHandle `json:"handle"`
-	Name   []byte         `json:"name"` // hash of the public part with all attributes
+	// TPM name: a hash of the object's public part, including its attributes
+	Name []byte `json:"name"`
 }
 
 func (o object) named() tpm2.NamedHandle {
@@ -53,7 +59,7 @@ func readState(path string) (s state, err error) {
 	}
 	defer content.Wipe()
 	if json.Unmarshal(content.Reveal(), &s) != nil || s.Format != stateFormat {
-		return state{}, ErrFile // omit the cause, which could quote secrets from the file
+		return state{}, ErrFile // omit the underlying error, whose message could quote secrets from the file
 	}
 	return s, nil
 }
@@ -67,14 +73,16 @@ func (s state) write(path string) error {
 	return durable.WriteFile(path, content)
 }
 
-// indexMarker distinguishes this seal's NV index from others. It is stored as the index's policy,
-// which the index's attributes leave unused.
+// indexMarker returns a value that distinguishes this seal's NV index from other indexes. The value
+// is stored in the index's AuthPolicy field. That field is free for this purpose, because the index
+// does not use policy authorization.
 func (s state) indexMarker() []byte {
 	sum := sha256.Sum256(s.Identity.Name)
 	return sum[:]
 }
 
-// findIndex looks up the NV index. Its TPM name changes with the first write.
+// findIndex looks up the NV index and its current TPM name. The name changes when the index is
+// first written.
 func (c *conn) findIndex() (object, error) {
 	r, err := tpm2.NVReadPublic{NVIndex: c.state.Index}.Execute(c)
 	if isAny(err, tpm2.TPMRCHandle) {
@@ -140,8 +148,9 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable encrypts the table of salts under a new key and stores it. Writing that key to the NV
-// index is the commit point: it determines whether the old or the new state file is valid.
+// writeTable encrypts the table of salts under a new key, and writes a new state file with it. It
+// then stores the key in the TPM's NV index. That write is the commit point: before it only the old
+// state file is valid, and after it only the new one.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {
@@ -175,7 +184,8 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 
 func (s *Seal) nextFile() string { return s.cfg.File + ".next" }
 
-// install durably renames path to the state file, unless it already is the state file.
+// install renames the file at path to the state file's path, and syncs the directory. The two paths
+// may be the same.
 func (s *Seal) install(path string) error {
 	if err := os.Rename(path, s.cfg.File); err != nil {
 		return err

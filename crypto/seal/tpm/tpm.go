@@ -1,9 +1,10 @@
-// Package tpm is a seal in a TPM 2.0. It talks to the TPM directly, without PKCS#11 and without a
-// PIN. DESIGN.md explains why.
+// Package tpm implements seal.Seal with a TPM 2.0. It talks to the TPM directly, without PKCS#11
+// and without a PIN. DESIGN.md explains why.
 //
-// The TPM stores an identity key (P-256), a wrapping key (HMAC-SHA-256) and a 32-byte key in an NV
-// index. Each seal.Handle maps to a random salt. The table of salts is in the state file, encrypted
-// under the key in the NV index. Records have seal.FormatHMAC.
+// The TPM stores an identity key (P-256), a wrapping key (HMAC-SHA-256), and a 32-byte key in
+// nonvolatile storage (an NV index). All seal.Handle values share the one wrapping key, but each
+// has its own random salt. The table of salts is in the state file, encrypted under the key in the
+// NV index. Wrap produces ciphertexts in seal.FormatHMAC.
 //
 // What a crash leaves behind:
 //
@@ -36,22 +37,24 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// DefaultDevice is the machine's TPM behind the resource manager of Linux.
+// DefaultDevice is the device through which the Linux resource manager gives access to the
+// machine's TPM.
 const DefaultDevice = "/dev/tpmrm0"
 
 // Config selects a TPM and the seal's state file.
 type Config struct {
 	// Device is a character device, or the Unix socket of a software TPM. Default: DefaultDevice.
 	Device string
-	// File is the state file, of mode 0600. Without Boot, anyone who has it and can open Device can
-	// use the keys.
+	// File is the path of the state file, which has mode 0600. Unless Boot is set, anyone who can
+	// read this file and open Device can use the keys.
 	File string
-	// OwnerPasswordFile is for a TPM whose owner hierarchy has a password. It is read only to
-	// create or remove a seal.
+	// OwnerPasswordFile is the path of a file with the TPM's owner password, if the TPM has one.
+	// The file is read only when a seal is created or removed.
 	OwnerPasswordFile string
-	// Boot binds a new seal to the boot state. Optional.
+	// Boot, if set, restricts a newly created seal to approved boot states.
 	Boot *Boot
-	// Timeout limits one operation, with its time in the queue. Default: 30 seconds.
+	// Timeout limits one operation, including the time that it waits for the TPM. Default: 30
+	// seconds.
 	Timeout time.Duration
 }
 
@@ -62,8 +65,8 @@ func (c Config) withDefaults() Config {
 
 // Seal implements seal.Seal, seal.Describer and attest.Prover.
 //
-// Besides the common errors of seal.Seal, an operation can return ErrAccess, ErrLockout, and
-// ErrOtherTPM, ErrOldFile or ErrFile if the TPM no longer matches the state file. After
+// Besides the common errors of seal.Seal, an operation can return ErrAccess or ErrLockout. If the
+// TPM no longer matches the state file, it returns ErrOtherTPM, ErrOldFile or ErrFile. After
 // Config.Timeout it returns seal.ErrBusy, or seal.ErrDevice if the TPM has not responded for a
 // second.
 type Seal struct {
@@ -73,7 +76,8 @@ type Seal struct {
 	description seal.Description
 
 	turn, signing, wrapping, proving semaphore
-	pendingSince                     atomic.Pointer[time.Time] // time at which the pending command was sent
+	// when the TPM was sent the command that it has not responded to yet; nil if none
+	pendingSince atomic.Pointer[time.Time]
 
 	// The following fields are guarded by the turn semaphore.
 	lock     *os.File // lock file; nil after Close
@@ -119,10 +123,10 @@ func Open(cfg Config) (*Seal, error) {
 	return s, nil
 }
 
-// OpenScratch creates a temporary seal, with the state file cfg.File+".scratch", for testing the
-// TPM. It does not touch the seal of cfg, which another process may have open. The caller deletes
-// it with Seal.Remove; the next OpenScratch removes any leftovers. It returns the errors of Remove
-// and Open.
+// OpenScratch creates a temporary seal for testing the TPM, with the state file
+// cfg.File+".scratch". It does not touch the regular seal in cfg.File, which another process may
+// have open. The caller deletes the temporary seal with Seal.Remove. The next OpenScratch removes
+// any leftovers. It returns the errors of Remove and Open.
 func OpenScratch(cfg Config) (*Seal, error) {
 	cfg.File, cfg.Boot = cfg.File+".scratch", nil
 	if err := Remove(cfg); err != nil {
@@ -156,7 +160,7 @@ func Remove(cfg Config) error {
 	return errors.Join(err, s.Close())
 }
 
-// lock locks the state file, and returns a seal that has not read it yet.
+// lock locks the state file, and returns a Seal whose state is not loaded yet.
 func lock(cfg Config) (*Seal, error) {
 	if err := os.MkdirAll(filepath.Dir(cfg.File), 0o700); err != nil {
 		return nil, err
@@ -165,7 +169,7 @@ func lock(cfg Config) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	var info syscall.Stat_t // a link count of 0 means that Remove has deleted the file meanwhile
+	var info syscall.Stat_t // used to detect that Remove deleted the lock file after it was opened
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil ||
 		info.Nlink == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
@@ -176,8 +180,8 @@ func lock(cfg Config) (*Seal, error) {
 	}, nil
 }
 
-// Close implements seal.Seal. It waits for the TPM's current operation. It returns the error of
-// closing the lock file, and nil on later calls.
+// Close implements seal.Seal. It waits for the TPM's current operation, and returns any error from
+// closing the lock file. Further calls do nothing and return nil.
 func (s *Seal) Close() error {
 	s.turn <- struct{}{}
 	defer s.turn.leave()
@@ -198,7 +202,7 @@ func (*Seal) Kind() seal.Kind { return seal.TPM }
 func (s *Seal) Describe() seal.Description { return s.description }
 
 // Wrap implements seal.Seal with seal.FormatHMAC. It returns seal.ErrNoKey, seal.ErrTooLarge and
-// the errors listed at Seal.
+// the errors documented on the Seal type.
 func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -206,8 +210,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	return seal.WrapHMAC(s.mac(ctx, h), h, plaintext, aad)
 }
 
-// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors listed at
-// Seal.
+// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors documented on
+// the Seal type.
 func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -216,8 +220,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	if !errors.Is(err, seal.ErrAuth) {
 		return plaintext, err
 	}
-	// A malformed record is rejected before its key is looked up. If the key is missing too, return
-	// seal.ErrNoKey instead.
+	// UnwrapHMAC returns seal.ErrAuth for a malformed ciphertext without checking that the key
+	// exists. Check that here, because a missing key must be reported as seal.ErrNoKey.
 	if keys, err := s.Keys(ctx); err != nil {
 		return nil, err
 	} else if !slices.Contains(keys, h) {
@@ -253,12 +257,13 @@ func (c *conn) hmac(message []byte) ([]byte, error) {
 }
 
 // CreateKey implements seal.Seal. It writes to the TPM's flash memory once. It returns
-// seal.ErrKeyExists, an error if the state file can't be written, and the errors listed at Seal.
+// seal.ErrKeyExists, an error if the state file can't be written, and the errors documented on the
+// Seal type.
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	salt := random(32)
 	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
-		// The same salt means that this call's first attempt succeeded, and only the response was
-		// lost.
+		// This function is retried after a TPM error. If h already has the salt generated above,
+		// then the first attempt succeeded and only the TPM's response was lost.
 		if old, ok := salts[h]; ok && !bytes.Equal(old, salt) {
 			return fmt.Errorf("%s: %w", h, seal.ErrKeyExists)
 		}
@@ -267,8 +272,9 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// DestroyKey implements seal.Seal. The key also becomes unrecoverable from all copies of the state
-// file. It returns an error if the state file can't be written, and the errors listed at Seal.
+// DestroyKey implements seal.Seal. Afterward, the key can't be recovered even from an old copy of
+// the state file. DestroyKey returns an error if the state file can't be written, and the errors
+// documented on the Seal type.
 func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
 		delete(salts, h)
@@ -291,15 +297,15 @@ func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Han
 	return err
 }
 
-// Keys implements seal.Seal. It returns the errors listed at Seal.
+// Keys implements seal.Seal. It returns the errors documented on the Seal type.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) {
 		return slices.Sorted(maps.Keys(c.salts)), nil
 	})
 }
 
-// Healthy implements seal.Seal. It waits behind at most one signature, one wrap and one attestation
-// step. It returns the errors listed at Seal.
+// Healthy implements seal.Seal. Even under load, it waits for at most one signature, one wrap and
+// one attestation step to finish. It returns the errors documented on the Seal type.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err
@@ -312,7 +318,8 @@ type signer struct{ seal *Seal }
 
 func (s signer) Public() crypto.PublicKey { return s.seal.public }
 
-// Sign implements crypto.Signer. It returns seal.ErrDigest and the errors listed at Seal.
+// Sign implements crypto.Signer. It returns seal.ErrDigest and the errors documented on the Seal
+// type.
 func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err

@@ -19,7 +19,8 @@ const (
 	// Size is the length of a share in bytes.
 	Size = 60
 	hrp  = "hizoshare"
-	// textSize is the exact length of a text, including the separator and the 6-character checksum.
+	// textSize is the exact length of an encoded share, including the separator and the 6-character
+	// checksum.
 	textSize = len(hrp) + 1 + (Size*8+4)/5 + 6
 )
 
@@ -28,9 +29,9 @@ var ErrText = errors.New(
 	"not a share: the text does not match its checksum; compare it with the original, character by character")
 
 // Encode returns the bech32m text (BIP 350) of a share, which must have Size bytes. The text has
-// 112 characters and is secret. Its checksum detects up to three mistyped characters, and more with
-// a probability of 1 - 2^-30. The error comes from package bech32, which does not fail for such
-// input.
+// 112 characters and is secret. Its checksum always detects up to three mistyped characters, and
+// detects more than three with a probability of 1 - 2^-30. Encode passes on errors from package
+// bech32, but none occur for a share of the right size.
 func Encode(share []byte) (string, error) {
 	groups, err := bech32.ConvertBits(share, 8, 5, true)
 	if err != nil {
@@ -42,7 +43,8 @@ func Encode(share []byte) (string, error) {
 
 // Decode returns the Size bytes of a share, which the caller wipes. It ignores surrounding white
 // space. It returns ErrText for a wrong length, prefix or checksum. The error never quotes the
-// input, whereas those of package bech32 would print the correct checksum of a mistyped share.
+// input. The errors of package bech32 are not passed on, because they would print the correct
+// checksum of a mistyped share.
 func Decode(text string) ([]byte, error) {
 	text = strings.TrimSpace(text)
 	if len(text) != textSize {
@@ -60,8 +62,9 @@ func Decode(text string) ([]byte, error) {
 	return share, nil
 }
 
-// Confirmation returns a 32-byte code that proves that its sender can read the share. The code is a
-// SHA-256 hash over 252 random bits, so it reveals nothing about the share.
+// Confirmation returns a 32-byte code with which a key holder proves that they can read the share.
+// The code is a SHA-256 hash of the share. The share contains 252 random bits, so it can't be
+// guessed from the code.
 func Confirmation(share []byte) []byte {
 	sum := sha256.Sum256(aad.AppendBytes(aad.AppendString(nil, "hizo/share/confirm/v1"), share))
 	return sum[:]

@@ -9,49 +9,53 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// A block is the stored form of one complete subtree of the audit tree.
+// Audit records are stored in fixed-size blocks. Each block is one complete subtree of the audit
+// log's Merkle tree.
 const (
-	blockLevel  = 8
-	BlockSize   = 1 << blockLevel // records per block; one byte can index a column's values
+	blockLevel = 8
+	// BlockSize is the number of records in a block. It must not exceed 256, because a record
+	// refers to each of its column values by a one-byte index.
+	BlockSize   = 1 << blockLevel
 	blockFormat = 1
 )
 
-// Columns of a block, in the order of the fields in a leaf.
+// Columns of a block, in the order in which the fields appear in an encoded audit record.
 const (
 	columnPrincipal = iota
 	columnAction
 	columnResource
-	columnRest // the rest of the leaf, starting at the version
+	columnRest // all remaining fields of the record, from Version on
 	columns
 )
 
-// block holds BlockSize records. It is stored as two values, so that a search reads no ciphertext:
+// block holds BlockSize audit records. It is stored as two database values, so that a search does
+// not have to read the records' encrypted parts:
 //
-//	public:  format ‖ 4 × { bytes of the texts ‖ texts ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
+//	public:  format ‖ 4 × { byte length of texts ‖ texts ‖ 256 × one-byte index into texts } ‖ 256 × { index ‖ time }
 //	private: 256 × text
 //
 // Numbers are unsigned varints. Index and time are deltas from the previous record, modulo 2^64.
-// Texts are prefix-compressed: the length of the prefix shared with the previous text, the length
-// of the suffix, and the suffix. Each column's texts are sorted.
+// The texts of a column are its distinct values, sorted. Each text is encoded as the length of the
+// prefix that it shares with the previous text, the length of its suffix, and the suffix.
 type block struct {
-	first       uint64 // number of the block's first record
+	first       uint64 // sequence number of the block's first record
 	columns     [columns]column
 	index, time [BlockSize]uint64
-	private     [][]byte // private parts of the records; nil until loaded
+	private     [][]byte // encrypted parts of the records; nil until loaded
 }
 
-// column is one dictionary-encoded field of a block.
+// column holds one field of all records in a block. Each distinct value is stored only once.
 type column struct {
 	texts [][]byte
-	of    [BlockSize]byte // for each record, its index in texts
+	of    [BlockSize]byte // for each record, the index of its value in texts
 }
 
 func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 
 // blockBuilder builds blocks, reusing its buffers.
 type blockBuilder struct {
-	recent [4 * BlockSize][]byte // ring buffer of the newest leaves, which avoids reading them back
-	since  uint64                // lowest record number that the ring buffer may hold
+	recent [4 * BlockSize][]byte // ring buffer of the newest encoded records; avoids database reads
+	since  uint64                // lowest sequence number that the ring buffer may hold
 	last   block
 	buffer []byte // scratch space for encoding a block
 }
@@ -60,7 +64,7 @@ type blockBuilder struct {
 // reused.
 const maxReusedLeaf = 1024
 
-// encodeLeaf encodes the newest record into the ring buffer.
+// encodeLeaf encodes r, which must be the newest record, and keeps the result in the ring buffer.
 func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 	slot := &k.recent[r.Seq%uint64(len(k.recent))]
 	if cap(*slot) > maxReusedLeaf {
@@ -70,8 +74,8 @@ func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 	return *slot
 }
 
-// recentLeaves returns a block's leaves from the ring buffer, or nil if it lacks any. size is the
-// current size of the log.
+// recentLeaves returns the encoded records of a block from the ring buffer, or nil if any of them
+// is no longer there. The `size` argument is the current number of records in the log.
 func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	if first < k.since || size-first > uint64(len(k.recent)) {
 		return nil
@@ -79,8 +83,8 @@ func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	return k.recent[first%uint64(len(k.recent)):][:BlockSize]
 }
 
-// build returns the block for BlockSize leaves. It shares their memory, and is valid until the next
-// call.
+// build creates a block from BlockSize encoded records (leaves). The block shares memory with the
+// leaves, and is valid until the next call.
 func (k *blockBuilder) build(first uint64, leaves [][]byte) (*block, error) {
 	p := &k.last
 	p.first, p.private = first, slices.Grow(p.private[:0], BlockSize)[:BlockSize]
@@ -120,7 +124,7 @@ func (c *column) fill(values *[BlockSize][]byte) {
 	}
 }
 
-// appendPublic appends the block's encoding, without the records' private parts, to b.
+// appendPublic appends the block's encoding, without the records' encrypted parts, to b.
 func (p *block) appendPublic(b []byte) []byte {
 	b = append(b, blockFormat)
 	for i := range p.columns {
@@ -161,7 +165,8 @@ func decodeBlock(first uint64, data []byte) (*block, error) {
 	return p, nil
 }
 
-// readColumn reads a column, and returns a reader of its texts.
+// readColumn reads one column of a block. It returns a reader of the column's distinct values. For
+// each record, it stores the index of the record's value in the `of` array.
 func (d *leafReader) readColumn(of *[BlockSize]byte) leafReader {
 	texts := d.readBytes()
 	d.failed = d.failed || len(d.rest) < BlockSize
@@ -169,7 +174,8 @@ func (d *leafReader) readColumn(of *[BlockSize]byte) leafReader {
 	return leafReader{rest: texts, failed: d.failed}
 }
 
-// appendLeaf appends a record in the form of LeafBytes. The private parts must have been read.
+// appendLeaf appends the record in the given row to b, encoded as by LeafBytes. The block's
+// encrypted parts must have been loaded.
 func (p *block) appendLeaf(b []byte, row int) []byte {
 	t := appendPrefixed(append(b, leafFormat), p.private[row])
 	t = binary.AppendUvarint(t, p.first+uint64(row))
@@ -199,8 +205,8 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 	return b
 }
 
-// eachText decodes the output of appendTexts, at most BlockSize texts, and calls visit for each. A
-// text is valid only during the call.
+// eachText decodes the output of appendTexts, and calls visit for each text. It accepts at most
+// BlockSize texts. A text is valid only during the call to visit.
 func (d *leafReader) eachText(visit func(i int, text []byte)) {
 	text := make([]byte, 0, 128)
 	for i := 0; len(d.rest) > 0; i++ {

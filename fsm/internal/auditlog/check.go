@@ -25,7 +25,8 @@ func NewChecker() *Checker {
 	return &Checker{keys: map[string]uint64{}, hashes: map[uint64][]byte{}}
 }
 
-// AddKey reports whether a key belongs to the audit log, and records it if so.
+// AddKey reports whether a database key belongs to the audit log. If so, it notes the key for
+// Check.
 func (c *Checker) AddKey(key, value []byte) bool {
 	switch prefix := string(key[:max(len(key)-8, 0)]); prefix {
 	case prefixHash:
@@ -38,9 +39,9 @@ func (c *Checker) AddKey(key, value []byte) bool {
 	return true
 }
 
-// Check verifies that a log of size records is complete, that its index and hashes are correct, and
-// that it matches roots, the expected root hashes by tree size. It returns the violations as one
-// joined error.
+// Check verifies that the log has all `size` records, and that its search index and hashes are
+// correct. It also compares the log with the `roots` map, which holds the expected Merkle root
+// hashes by tree size. It returns the violations as one joined error.
 func (c *Checker) Check(l *Reader, size uint64, roots map[uint64]tlog.Hash) error {
 	if l.Dropped > min(l.First, l.InBlocks) || max(l.First, l.InBlocks) > size {
 		return fmt.Errorf("the marks are %+v", l.Marks)
@@ -64,7 +65,8 @@ func (c *Checker) reportf(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Errorf(format, args...))
 }
 
-// checkBlocks checks the index and the copies of never-pruned records against the blocks.
+// checkBlocks verifies the data that is derived from each block: its Bloom filter, and the separate
+// copies of records that are exempt from pruning.
 func (l *Reader) checkBlocks() error {
 	return l.each(prefixIndex, l.Dropped, l.InBlocks, false, func(first uint64, filter []byte) error {
 		p, err := l.readBlock(first)
@@ -95,14 +97,14 @@ func (l *Reader) checkBlocks() error {
 	})
 }
 
-// checkHashes recomputes every stored hash, using x/mod as an independent implementation. It trusts
-// the roots of deleted blocks.
+// checkHashes recomputes every stored hash, using golang.org/x/mod/sumdb/tlog as an independent
+// implementation. The root hashes of deleted blocks can't be recomputed, so they are trusted.
 func (c *Checker) checkHashes(l *Reader, size uint64, roots map[uint64]tlog.Hash) error {
 	computed := map[int64]tlog.Hash{}
 	reader := tlog.HashReaderFunc(func(indexes []int64) (out []tlog.Hash, err error) {
 		for _, index := range indexes {
 			h, ok := computed[index]
-			if !ok { // the hash lies inside a deleted block
+			if !ok { // the hash belongs to a pruned block, so use the stored value
 				if h, err = l.hash(tlog.SplitStoredHashIndex(index)); err != nil {
 					return nil, err
 				}

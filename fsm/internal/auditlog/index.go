@@ -17,25 +17,28 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Query selects audit records. A record must match one name in each non-empty list. A name that
-// ends in a slash matches as a prefix.
+// Query selects audit records. For each non-empty list, the corresponding field of a record must
+// match one of the listed names. A name that ends in a slash matches as a prefix.
 type Query struct {
 	Principals, Resources, Actions []string
-	// Where is an optional additional filter. It sees only Version, Decision, Policies, Outcome,
-	// Detail, Count and Generation, because its result is reused for all records that agree in
-	// those fields.
+	// Where is an optional additional filter. In the record that it receives, only Version,
+	// Decision, Policies, Outcome, Detail, Count and Generation are set. Its result is reused for
+	// all records with the same values in those fields.
 	Where func(Record) bool
 	// Distinct allows the search to skip records that differ from an earlier result only in Seq,
-	// Index, Time and Private. Some duplicates remain. It costs a few bytes of memory per result.
+	// Index, Time and Private. This is best effort, so some duplicates remain. It costs a few bytes
+	// of memory per result.
 	Distinct bool
 
-	whereCache map[string]bool // results of Where by columnRest value; nil disables caching
+	// caches the results of Where, keyed by the encoded fields; nil disables caching
+	whereCache map[string]bool
 }
 
-// maxWhereCache bounds Query.whereCache.
+// maxWhereCache is the maximum number of entries in Query.whereCache.
 const maxWhereCache = 1024
 
-// matchesWhere evaluates Where for a value of columnRest.
+// matchesWhere evaluates the q.Where filter. The `text` argument is the encoding of the record
+// fields that the filter may use (see columnRest).
 func (q *Query) matchesWhere(text []byte) bool {
 	match, known := q.whereCache[string(text)]
 	if known {
@@ -44,7 +47,8 @@ func (q *Query) matchesWhere(text []byte) bool {
 	var r Record
 	rest := leafReader{rest: text}
 	rest.readTrailer(&r)
-	match = rest.failed || q.Where(r) // keep a malformed record, so that ParseLeaf reports it
+	// treat a malformed record as a match, so that ParseLeaf reports it later
+	match = rest.failed || q.Where(r)
 	if len(q.whereCache) == maxWhereCache {
 		clear(q.whereCache)
 	}
@@ -59,7 +63,7 @@ func (q *Query) matchesWhere(text []byte) bool {
 type seenRecords struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
-	recent [1024]uint64 // direct-mapped cache in front of the hashes map
+	recent [1024]uint64 // direct-mapped cache that saves lookups in the hashes map
 	last   [columns]hashedTexts
 }
 
@@ -70,8 +74,9 @@ type hashedTexts struct {
 	hashes [BlockSize]uint64
 }
 
-// keepNew returns the rows whose records were not seen before, keeping only the newest of any
-// duplicates. The input and the result are both ordered oldest first.
+// keepNew filters a block's row numbers, keeping only records that were not seen before. Of
+// duplicates within the block, it keeps the newest. The input and the result are both ordered
+// oldest first.
 func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [BlockSize]uint64
@@ -118,13 +123,14 @@ func matchesName[T string | []byte](names []string, text T) bool {
 func (q *Query) matches(r Record) bool {
 	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) &&
 		matchesName(q.Resources, r.Resource)
-	// Where sees the same fields as in a block search.
+	// When a block is searched, the q.Where filter does not receive these fields. Clear them here
+	// too, so that the filter always sees the same input.
 	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// matchingRows scans the public part of a block and appends the row numbers of matching records,
-// oldest first. It decodes only the columns that q filters on.
+// matchingRows scans the unencrypted part of a block, and appends the row numbers of matching
+// records to rows, oldest first. It decodes only the columns that q filters on.
 func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	if err := format.Check("audit block", public, blockFormat); err != nil {
 		return nil, err
@@ -159,8 +165,9 @@ func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	return rows, nil
 }
 
-// publicParts returns a function that reads the public part of a block. Each result is valid until
-// the next call. Reading blocks in descending order is much cheaper this way than with get.
+// publicParts returns a function that reads the unencrypted part of a block. Each result is valid
+// until the next call. The function reuses one iterator, so reading blocks in descending order is
+// much cheaper than calling Reader.get for each.
 func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{
 		LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks),
@@ -181,8 +188,9 @@ func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Cl
 	}, it, err
 }
 
-// searchBlock returns the rows of a block that match q, oldest first. If there are any, it also
-// returns the decoded block. The known argument may be nil.
+// searchBlock returns the rows of a block that match q, oldest first. If any row matches, it also
+// returns the decoded block. If the `known` argument is not nil, records that are already in that
+// set are skipped.
 func (l *Reader) searchBlock(
 	first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int,
 ) (p *block, rows []int, _ error) {
@@ -205,9 +213,9 @@ func (l *Reader) searchBlock(
 	return p, rows, err
 }
 
-// The index is one Bloom filter per block. Its terms are the principals, actions and resources, and
-// their prefixes up to each slash. The false positive rate is about 1%. These parameters are part
-// of blockFormat.
+// The search index consists of one Bloom filter per block. A filter holds the block's principals,
+// actions and resources, and their prefixes up to each slash. The false positive rate is about 1%.
+// Changing these parameters requires a new blockFormat.
 const (
 	filterBitsPerTerm = 10
 	filterProbes      = 6
@@ -220,9 +228,9 @@ func newTerm(column int) term { return term(14695981039346656037).add(byte(colum
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bitPositions returns the term's bit positions in a Bloom filter of the given size in bytes. They
-// depend on the block's first record number, so that a false positive does not repeat in all blocks
-// with the same names. The mixing function is that of SplitMix64.
+// bitPositions returns the term's bit positions in a Bloom filter of the given size in bytes. The
+// positions also depend on the block's first sequence number. Otherwise, a false positive would
+// repeat in every block that contains the same names. The mixing function is that of SplitMix64.
 func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
 	for i := range positions {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -265,8 +273,8 @@ func (p *block) filter() []byte {
 	return filter
 }
 
-// filterMatcher returns a function that reports whether a block's Bloom filter may contain records
-// that match q.
+// filterMatcher returns a function that tests a block's Bloom filter. The function reports whether
+// the block may contain records that match q.
 func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 	var terms [columnRest][]term
 	for c, names := range q.names() {
@@ -288,9 +296,9 @@ func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 	}
 }
 
-// Find visits the records in [from, to) that match q, newest first, back to Marks.First. It reads
-// only the blocks that the index selects, and the records that are not in a block yet. It returns
-// the first error of visit, of ctx or of Pebble, and format.ErrMalformed for damaged data.
+// Find visits the records in [from, to) that match q, newest first. It skips pruned records, and
+// blocks whose Bloom filter rules out a match. It returns the first error from visit, ctx or
+// Pebble, and format.ErrMalformed for damaged data.
 func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(Record) error) error {
 	from = max(from, l.First)
 	err := l.each(prefixLeaf, max(from, l.InBlocks), to, true, func(_ uint64, leaf []byte) error {
@@ -319,7 +327,8 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 		if !possible(first, filter) {
 			return ctx.Err()
 		}
-		// Deduplicate only in blocks within the range, so that newer records hide no result.
+		// Do not deduplicate a block that extends past the end of the requested range. A record
+		// outside the range could otherwise hide an identical record inside the range.
 		if q.Distinct && known == nil && first+BlockSize <= to {
 			known = &seenRecords{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 		}

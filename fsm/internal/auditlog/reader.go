@@ -17,55 +17,60 @@ import (
 // Key prefixes of the audit log. Each is followed by a big-endian record number. A block uses the
 // number of its first record.
 const (
-	prefixHash    = "hash/"        // the hashes that the last leaf of a block completed
-	prefixLeaf    = "leaf/"        // a leaf that is not in a block yet
-	prefixHashes  = "leafhashes/"  // the leaf hashes of a dropped block that proofs still need
-	prefixIndex   = "leafindex/"   // the filter of a block
-	prefixKept    = "leafkept/"    // a copy of a leaf in a block that is never pruned
-	prefixBlock   = "leafpack/"    // the public part of a block
-	prefixPrivate = "leafprivate/" // the private parts of a block
+	// the Merkle hash of a block's last leaf, and the root hashes of the subtrees that end with
+	// that leaf
+	prefixHash    = "hash/"
+	prefixLeaf    = "leaf/"        // an encoded record (leaf) that is not in a block yet
+	prefixHashes  = "leafhashes/"  // the leaf hashes of a deleted block, kept if proofs still need them
+	prefixIndex   = "leafindex/"   // the Bloom filter of a block
+	prefixKept    = "leafkept/"    // a copy of a record that must be kept after its block is pruned
+	prefixBlock   = "leafpack/"    // the unencrypted part of a block
+	prefixPrivate = "leafprivate/" // the encrypted parts of a block's records
 )
 
-// AppendOnlyPrefixes returns the log's key prefixes whose ranges grow only at their end, sorted.
+// AppendOnlyPrefixes returns, in sorted order, the audit log's key prefixes under which each new
+// key sorts after all existing keys.
 func AppendOnlyPrefixes() []string {
 	return []string{prefixHash, prefixLeaf, prefixIndex, prefixBlock, prefixPrivate}
 }
 
-// BlockStart returns the first record of the block that contains record seq.
+// BlockStart returns the sequence number of the first record in the block that contains record seq.
 func BlockStart(seq uint64) uint64 { return seq &^ (BlockSize - 1) }
 
-// Marks holds the boundaries between the storage forms of the log, as record numbers.
+// Marks holds the boundaries, as record sequence numbers, between the three regions of the log:
+// pruned records, records packed into blocks, and individually stored records.
 type Marks struct {
 	First    uint64 // records below this number are pruned
 	InBlocks uint64 // records below this number were moved into blocks
-	Dropped  uint64 // blocks below this number are deleted; at most First and InBlocks
-	Thinned  uint64 // checkpoints up to this tree size have been thinned out
+	Dropped  uint64 // blocks below this number are deleted; never exceeds First or InBlocks
+	Thinned  uint64 // redundant audit checkpoints up to this log size have been deleted
 }
 
 var (
 	// ErrOutOfRange means that a record number or tree size is outside the audit log.
 	ErrOutOfRange = errors.New("beyond the audit log")
-	// ErrPruned means that a read needs audit records that only the archive still has.
+	// ErrPruned means that a read needs audit records that were pruned, and now exist only in the
+	// archive.
 	ErrPruned = errors.New("pruned from the audit log")
 )
 
-// Reader reads the audit log from a database that does not change meanwhile, such as a Pebble
-// snapshot. It is not safe for concurrent use. Unless stated otherwise, its methods return Pebble's
-// errors, and format.ErrMalformed for damaged data.
+// Reader reads the audit log from an immutable view of the database, such as a Pebble snapshot. It
+// is not safe for concurrent use. Unless stated otherwise, its methods return Pebble's errors, and
+// format.ErrMalformed for damaged data.
 type Reader struct {
 	Marks
-	// Archived returns the BlockSize leaves [from, to) of a pruned block, which are then verified
-	// against the tree. It may be nil.
+	// Archived fetches the BlockSize encoded records [from, to) of a pruned block from the archive.
+	// The Reader verifies them against the Merkle tree. Archived may be nil.
 	Archived func(from, to uint64) ([][]byte, error)
 
 	db     pebble.Reader
 	kept   *Query
-	hashed map[uint64][]tlog.Hash // leaf hashes, by the first record of their block
+	hashed map[uint64][]tlog.Hash // cached leaf hashes, keyed by the first sequence number of their block
 }
 
-// NewReader returns a reader of the audit log in source, given the log's stored Marks. The kept
-// query selects the records that are never pruned, and must be the same for the lifetime of the
-// log.
+// NewReader returns a reader of the audit log in source, given the log's stored Marks. The `kept`
+// argument selects the records that are never pruned. It must be the same query for the lifetime of
+// the log.
 func NewReader(source pebble.Reader, marks Marks, kept *Query) *Reader {
 	return &Reader{Marks: marks, db: source, kept: kept}
 }
@@ -75,8 +80,8 @@ func (l *Reader) isKept(leaf []byte) bool {
 	return err == nil && l.kept.matches(r)
 }
 
-// get passes the value of a numbered key to the callback. The value is valid only during the call.
-// If the key is absent, get returns pebble.ErrNotFound.
+// get reads the key db.NumberedKey(prefix, n) and passes its value to the callback. The value is
+// valid only during the call. If the key is absent, get returns pebble.ErrNotFound.
 func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
 	data, closer, err := l.db.Get(db.NumberedKey(prefix, n))
 	if err == nil {
@@ -89,8 +94,8 @@ func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
 	return nil
 }
 
-// visitor receives a key's number and its value, which is valid only during the call. An error
-// stops the iteration.
+// visitor is a callback that receives the record number from a database key, and the key's value.
+// The value is valid only during the call. An error stops the iteration.
 type visitor func(n uint64, value []byte) error
 
 // each visits the keys with the given prefix and a number in [from, to).
@@ -117,7 +122,7 @@ func (l *Reader) each(prefix string, from, to uint64, backward bool, visit visit
 	return it.Error()
 }
 
-// readBlock reads a block without its private parts.
+// readBlock reads a block without the encrypted parts of its records.
 func (l *Reader) readBlock(first uint64) (p *block, err error) {
 	err = l.get(prefixBlock, first, func(data []byte) error {
 		p, err = decodeBlock(first, data)
@@ -136,8 +141,8 @@ func (l *Reader) readPrivate(p *block) error {
 	})
 }
 
-// eachStoredLeaf visits the leaves in [from, to) that are still on disk, oldest first. This
-// includes pruned leaves whose blocks are not deleted yet.
+// eachStoredLeaf visits the encoded records in [from, to) that are still on disk, oldest first. It
+// includes records that are marked as pruned but not deleted yet.
 func (l *Reader) eachStoredLeaf(from, to uint64, visit visitor) error {
 	if err := l.each(prefixKept, from, min(to, l.Dropped), false, visit); err != nil {
 		return err
@@ -159,8 +164,9 @@ func (l *Reader) eachStoredLeaf(from, to uint64, visit visitor) error {
 	return l.each(prefixLeaf, max(from, l.InBlocks), to, false, visit)
 }
 
-// Leaves visits the encoded leaves [from, to), oldest first. Each is valid only during the call. It
-// returns the first error of visit, or ErrPruned at the first pruned leaf.
+// Leaves visits the encoded records [from, to), oldest first. Each leaf is valid only during the
+// call to visit. Leaves returns the first error from visit, or ErrPruned when it reaches a pruned
+// record.
 func (l *Reader) Leaves(from, to uint64, visit func(leaf []byte) error) error {
 	next := from
 	pruned := func() error { return fmt.Errorf("record %d: %w, which begins at record %d", next, ErrPruned, l.First) }

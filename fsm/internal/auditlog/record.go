@@ -1,9 +1,9 @@
 // Package auditlog stores the audit log in the state database: the records, their Merkle tree (RFC
 // 6962), and an index for searches.
 //
-// A new record has its own key. Each complete subtree of BlockSize records is then replaced by a
-// block, which stores repeated values once and has a Bloom filter as its index. Pruning deletes
-// whole blocks.
+// A new record is first stored under its own database key. Once BlockSize records form a complete
+// Merkle subtree, they are packed into one block. A block stores repeated values only once, and has
+// a Bloom filter as its search index. Pruning deletes whole blocks.
 //
 // The package never commits anything. A Tx adds its changes to the batch of the Raft entry that
 // package fsm is applying. The stored bytes are replicated state, so they must be deterministic.
@@ -17,35 +17,38 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Decision is the proposer's decision on a request. Package fsm defines the values.
+// Decision is the authorization decision on a request, such as allowed or denied. Package fsm
+// defines the values.
 type Decision uint8
 
 // Code is the result of applying a command. Package fsm defines the values.
 type Code uint8
 
-// Record is one leaf of the audit tree.
+// Record is one audit record. It is a leaf of the audit log's Merkle tree.
 type Record struct {
-	Seq        uint64 // leaf number, from 0
-	Index      uint64 // Raft index
-	Time       int64  // cluster time, Unix milliseconds
-	Principal  string // caller, such as "user/alice"
-	Action     string // operation, such as "reveal"
-	Resource   string // object of the action, such as "VAULT/PATH"
-	Version    uint32 // version of the secret; 0: none
-	Decision   Decision
-	Policies   []string // the policies that determined the decision
-	Outcome    Code
-	Detail     string // human-readable; never contains a secret
-	Count      uint32 // number of attempts that the record represents; at least 1
-	Generation uint32 // key generation of Private; 0: encrypted to the audit public key, or empty
+	Seq       uint64 // position in the audit log, starting at 0
+	Index     uint64 // Raft index
+	Time      int64  // cluster time, Unix milliseconds
+	Principal string // caller, such as "user/alice"
+	Action    string // operation, such as "reveal"
+	Resource  string // object of the action, such as "VAULT/PATH"
+	Version   uint32 // version of the secret; 0: none
+	Decision  Decision
+	Policies  []string // the policies that determined the decision
+	Outcome   Code
+	Detail    string // human-readable; never contains a secret
+	Count     uint32 // number of attempts that the record represents; at least 1
+	// generation of the key that encrypts Private; 0 if Private is empty or uses the audit public
+	// key
+	Generation uint32
 	Private    []byte // ciphertext of the client's address, claims, reason and request ID
 }
 
 // leafFormat is the first byte of every leaf.
 const leafFormat = 1
 
-// LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
-// (RFC 6962 section 2.1), the store returns them, and exports contain them. The format is
+// LeafBytes returns the canonical encoding of an audit record. These bytes are hashed into the
+// Merkle tree (RFC 6962 section 2.1), and are included in audit exports. The format is
 //
 //	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
 //	outcome ‖ detail ‖ count ‖ generation
@@ -81,8 +84,8 @@ func appendPrefixed[T string | []byte](b []byte, s T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// ParseLeaf decodes a result of LeafBytes. It returns an *format.UnknownError for another format
-// byte, and format.ErrMalformed for any other input that is not canonical.
+// ParseLeaf decodes the output of LeafBytes. It returns a *format.UnknownError if the format byte
+// is unknown, and format.ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (Record, error) {
 	var r Record
 	if err := format.Check("audit leaf", data, leafFormat); err != nil {
@@ -104,7 +107,7 @@ type leafReader struct {
 	failed bool
 }
 
-// readTrailer reads the end of a leaf.
+// readTrailer reads the last fields of a leaf, from Version on, into r.
 func (d *leafReader) readTrailer(r *Record) {
 	r.Version = d.readUint32()
 	r.Decision = Decision(d.readByte())
@@ -150,7 +153,7 @@ func (d *leafReader) readByte() byte {
 	return b
 }
 
-// readBytes reads bytes without copying them.
+// readBytes reads a length-prefixed byte string. The result shares memory with the input.
 func (d *leafReader) readBytes() []byte {
 	n := d.readUvarint()
 	if n > uint64(len(d.rest)) {

@@ -11,13 +11,13 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// edge is the right edge of the audit tree, which is all that appending needs. A tree of n leaves
-// consists of one complete subtree for each bit of n that is set, the largest first (RFC 6962
-// section 2.1). edge holds the roots of these subtrees.
+// edge is the right edge of the audit tree, which is the only part needed to append a leaf. A tree
+// of n leaves consists of one complete subtree for each set bit of n, the largest first (RFC 6962
+// section 2.1). An edge holds the root hashes of these subtrees, indexed by level.
 type edge [64]tlog.Hash
 
-// appendLeaf adds leaf number n with hash h to the tree. It appends to dst the leaf's hash and the
-// roots of the subtrees that the leaf completes. These are the hashes that x/mod/sumdb/tlog stores
+// appendLeaf adds leaf number n with hash h to the tree. It appends to dst the leaf's hash, and the
+// root hash of each subtree that is now complete. These are the hashes that x/mod/sumdb/tlog stores
 // starting at StoredHashIndex(0, n).
 func (e *edge) appendLeaf(dst []byte, n uint64, h tlog.Hash) []byte {
 	dst = append(dst, h[:]...)
@@ -36,7 +36,8 @@ func loadEdge(l *Reader, size uint64) (edge, error) {
 		if size>>level&1 == 0 {
 			continue
 		}
-		// Each set bit of the size corresponds to the last complete subtree at that level.
+		// For each set bit of size, the edge holds the root hash of the last complete subtree at
+		// that bit's level.
 		n := int64(size>>level) - 1
 		h, err := l.hash(level, n)
 		if err != nil {
@@ -47,8 +48,8 @@ func loadEdge(l *Reader, size uint64) (edge, error) {
 	return e, nil
 }
 
-// hash returns the root of subtree n of a level. Hashes below blockLevel are computed unless they
-// are stored.
+// hash returns the root hash of the nth subtree at the given level. Most hashes below blockLevel
+// are not stored, and are computed from the leaves.
 func (l *Reader) hash(level int, n int64) (h tlog.Hash, err error) {
 	from, to := uint64(n)<<level, uint64(n+1)<<level
 	err = l.get(prefixHash, to-1, func(data []byte) error {
@@ -80,7 +81,8 @@ func subtreeRoot(leaves []tlog.Hash) tlog.Hash {
 	return leaves[0]
 }
 
-// leafHashes returns the leaf hashes of a block, which may still be incomplete.
+// leafHashes returns the leaf hashes of the block that starts at the given record number. The last
+// block of the log may be incomplete, and then has fewer than BlockSize hashes.
 func (l *Reader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	if hashes, ok := l.hashed[first]; ok {
 		return hashes, nil
@@ -103,8 +105,8 @@ func (l *Reader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// droppedHashes returns the leaf hashes of a deleted block. If they were not retained, it computes
-// them from the archived leaves.
+// droppedHashes returns the leaf hashes of a deleted block. If the hashes are no longer stored, it
+// computes them from the records in the archive.
 func (l *Reader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	err = l.get(prefixHashes, first, func(data []byte) error {
 		if len(data) != BlockSize*tlog.HashSize {
@@ -135,8 +137,8 @@ func (l *Reader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, err
 }
 
-// ReadHashes implements tlog.HashReader. It returns ErrOutOfRange for a hash beyond the log, and
-// ErrPruned for a pruned one if Archived is nil.
+// ReadHashes implements tlog.HashReader. It returns ErrOutOfRange for a hash beyond the end of the
+// log. It returns ErrPruned if a hash needs pruned records and l.Archived is nil.
 func (l *Reader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	hashes := make([]tlog.Hash, len(indexes))
 	for i, index := range indexes {

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// Writer holds the in-memory state that appending needs: the right edge of the tree, and the newest
-// leaves. It is not safe for concurrent use, and allows one Tx at a time.
+// Writer holds the in-memory state needed to append audit records: the right edge of the Merkle
+// tree, and the newest records. It is not safe for concurrent use, and allows one Tx at a time.
 type Writer struct {
 	size    uint64
 	edge    edge
@@ -41,7 +41,7 @@ type Tx struct {
 	batch  any // a *pebble.Batch
 	size   uint64
 	edge   edge
-	hashes []byte // the tree hashes that the appended leaves completed
+	hashes []byte // Merkle hashes of the appended records and of the subtrees that they completed
 }
 
 // Begin starts a transaction that writes to batch.
@@ -54,7 +54,8 @@ func batchOf(t *Tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
 // Size returns the number of records in the log, including those appended by t.
 func (t *Tx) Size() uint64 { return t.size }
 
-// Append adds a record, whose Seq must equal Size. It returns the batch's error.
+// Append adds a record, whose Seq must equal t.Size(). It returns any error from writing to the
+// batch.
 func (t *Tx) Append(r *Record) error {
 	leaf := t.w.builder.encodeLeaf(r)
 	t.hashes = t.edge.appendLeaf(t.hashes, t.size, tlog.RecordHash(leaf))
@@ -62,9 +63,9 @@ func (t *Tx) Append(r *Record) error {
 	return t.set(prefixLeaf, r.Seq, leaf)
 }
 
-// WriteHashes must be called once, after the last Append. For the last leaf of each block, it
-// stores the leaf's hash and the root of each subtree that ends with it. It returns the batch's
-// error.
+// WriteHashes stores the Merkle hashes for each block that t has filled: the hash of the block's
+// last leaf, and the root of each subtree that ends with that leaf. Call it once, after the last
+// Append. It returns any error from writing to the batch.
 func (t *Tx) WriteHashes() error {
 	for n, rest := t.w.size, t.hashes; n < t.size; n++ {
 		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
@@ -78,10 +79,12 @@ func (t *Tx) WriteHashes() error {
 	return nil
 }
 
-// Commit advances the Writer. Call it after the batch was applied.
+// Commit updates the Writer to include the appended records. Call it after the batch has been
+// applied to the database.
 func (t *Tx) Commit() { t.w.size, t.w.edge = t.size, t.edge }
 
-// set writes a numbered key without allocating it.
+// set writes a value under the key db.NumberedKey(prefix, n). It builds the key directly in the
+// batch, to avoid an allocation.
 func (t *Tx) set(prefix string, n uint64, value []byte) error {
 	op := batchOf(t).SetDeferred(len(prefix)+8, len(value))
 	copy(op.Key, prefix)
@@ -95,9 +98,10 @@ func (t *Tx) deleteRange(prefix string, from, to uint64) error {
 	return batchOf(t).DeleteRange(db.NumberedKey(prefix, from), db.NumberedKey(prefix, to), nil)
 }
 
-// BuildBlock replaces BlockSize leaves, starting at the given record number, with one block. The
-// committed reader must show the log as it was before t, and must contain all those leaves.
-// BuildBlock returns an error if a leaf is missing or malformed, or if Pebble fails.
+// BuildBlock packs BlockSize individually stored records, starting at the given record number, into
+// one block. The `committed` reader must show the log as it was before the transaction began, and
+// must contain all those records. BuildBlock returns an error if a record is missing or malformed,
+// or if Pebble fails.
 func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	k := &t.w.builder
 	leaves := k.recentLeaves(first, t.size)
@@ -131,9 +135,11 @@ func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	return errors.Join(
 		t.set(prefixPrivate, first, k.buffer),
 		t.deleteRange(prefixLeaf, first, first+BlockSize),
-		// Deleting leaf 0 makes all new sstables of leaves overlap, so that Pebble merges them. If
-		// each overlapped only its predecessor, they would pile up as L0 sublevels, and every read
-		// of the state would have to check each sublevel.
+		// Delete the key of record 0 again with every block, to influence Pebble's compaction. This
+		// tombstone makes the key ranges of all new sstables of records overlap, so Pebble merges
+		// them. Without the tombstone, each sstable would overlap only its predecessor. The
+		// sstables would pile up as L0 sublevels, and every database read would have to check each
+		// sublevel.
 		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
 	)
 }
@@ -155,9 +161,9 @@ func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 var blockPrefixes = []string{prefixIndex, prefixBlock, prefixPrivate}
 
 // DropBlocks deletes the blocks of the records [from, to). Both bounds must be multiples of
-// BlockSize. To keep proofs possible, it retains the leaf hashes of every block that contains a
-// never-pruned record or a position listed in the provable argument. It returns any error from the
-// reader or the batch.
+// BlockSize. So that Merkle proofs remain possible, it keeps a block's leaf hashes if the block
+// contains a record that is exempt from pruning or is listed in the `provable` argument. It returns
+// any error from the reader or the batch.
 func DropBlocks(t *Tx, committed *Reader, from, to uint64, provable []uint64) error {
 	var needed []uint64
 	for _, seq := range provable {

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// Cache holds decoded objects of the committed state, and negative entries for absent ones. It uses
-// second-chance eviction, so a hit modifies no other entry, and also evicts idle entries when it is
-// not full. It is safe for concurrent use. The caller keeps it consistent with the database.
+// Cache holds decoded objects of the committed state, and also remembers which objects are absent.
+// It uses second-chance eviction, so a cache hit only sets a flag on the entry. Entries that stay
+// unused are evicted even if the cache is not full (see IdleAfter). Cache is safe for concurrent
+// use. The caller keeps it consistent with the database.
 type Cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
@@ -17,31 +18,34 @@ type Cache struct {
 	uses   uint64 // total number of accesses
 }
 
-// overhead is the estimated cost of an entry in bytes, beyond its name and its object's encoding.
+// overhead is the estimated memory use of a cache entry in bytes, not counting its name and its
+// encoded object.
 const overhead = 320
 
 // IdleAfter is the number of cache accesses after which an unused entry is evicted. It is three
-// times the number of entries that fit in a cache of the default size. Without it, old versions and
-// expired tokens would eventually fill the cache of every node.
+// times the number of entries that fit in a cache of the default size. Without this eviction, old
+// secret versions and expired tokens would eventually fill the cache of every node.
 const IdleAfter = 1 << 18
 
 type cached struct {
 	name       string
-	object     any // nil: known to be absent
+	object     any // nil if the object is known not to exist
 	cost       int
 	pushed     uint64 // value of Cache.uses when the entry last moved to the front
 	usedSince  bool
 	prev, next *cached
 }
 
-// NewCache returns an empty cache that uses about limit bytes at most.
+// NewCache returns an empty cache whose memory use is limited to approximately the given number of
+// bytes.
 func NewCache(limit int) *Cache {
 	c := &Cache{limit: limit}
 	c.Clear()
 	return c
 }
 
-// Get returns the cached object for name. If known is true and o is nil, the object is absent.
+// Get returns the cached object for name. The `known` result is false on a cache miss. If it is
+// true and o is nil, the object does not exist in the database.
 func (c *Cache) Get(name string) (o any, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,7 +58,8 @@ func (c *Cache) Get(name string) (o any, known bool) {
 	return e.object, true
 }
 
-// Put caches an object whose encoding has size bytes. A nil o records that the object is absent.
+// Put caches an object, given the size of its encoding in bytes. A nil o records that the object
+// does not exist in the database.
 func (c *Cache) Put(name string, o any, size int) {
 	cost := overhead + len(name) + size
 	c.mu.Lock()
@@ -66,7 +71,9 @@ func (c *Cache) Put(name string, o any, size int) {
 		e.unlink()
 		c.push(e)
 	} else {
-		name = strings.Clone(name) // copy, so as not to keep the whole log record in memory
+		// Copy the name. It may share memory with a Raft log record, and would keep the whole
+		// record alive.
+		name = strings.Clone(name)
 		e := &cached{name: name, object: o, cost: cost}
 		c.byName[name] = e
 		c.push(e)

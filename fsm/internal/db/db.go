@@ -21,12 +21,12 @@ import (
 // DB is a reference-counted Pebble database, so that a read that started before a restore can
 // finish on the old database.
 type DB struct {
-	handle any    // a *pebble.DB; see Pebble
+	handle any    // a *pebble.DB; the Pebble function explains why the type is any
 	name   string // directory name within Dir
-	drop   func() // called when a retired database has no reader left
+	drop   func() // closes and deletes the database; called after Retire, once no reader is left
 	log    *slog.Logger
 
-	inUse  context.Context // canceled when the database is retired or about to be closed
+	inUse  context.Context // canceled by Retire and Drain
 	endUse context.CancelFunc
 
 	mu      sync.Mutex
@@ -35,10 +35,12 @@ type DB struct {
 	idle    chan struct{} // closed when the last reader finishes; nil if nobody is waiting
 }
 
-// Pebble returns the underlying database. It is a function, and DB.handle has type any, to keep
-// Pebble out of the fields and method signatures that importers of fsm can reach. Otherwise the
-// compiler would instantiate Pebble's generic types again in each importing package, at a cost of 5
-// MB and a second of CPU time per package.
+// Pebble returns the underlying database.
+//
+// Pebble is a function rather than a method, and DB.handle has type any, to speed up builds. The
+// pebble package's types must not appear in any field or method signature that importers of fsm can
+// reach. If they did, the compiler would instantiate that package's generic types again in each
+// importing package, at a cost of 5 MB and a second of CPU time per package.
 func Pebble(d *DB) *pebble.DB { return d.handle.(*pebble.DB) }
 
 // Name returns the name of the database's directory, such as "db-000001".
@@ -52,7 +54,8 @@ func NumberedKey(prefix string, n uint64) []byte {
 // drainTimeout is how long Drain waits for readers.
 const drainTimeout = 5 * time.Second
 
-// Acquire registers a reader, which must call Release. It must not be called after Retire or Drain.
+// Acquire registers a reader, which must later call Release. Acquire must not be called after
+// Retire or Drain.
 func (d *DB) Acquire() {
 	d.mu.Lock()
 	d.users++
@@ -109,9 +112,9 @@ func (d *DB) Retire() {
 // KeyRange is the range of keys [From, To).
 type KeyRange struct{ From, To []byte }
 
-// Compact reclaims the space of deleted keys in the background, which Pebble might otherwise defer
-// until many more writes. It takes over one reference that the caller has acquired. Errors are
-// logged.
+// Compact reclaims the disk space of deleted keys in the background. Pebble alone might not do so
+// until many more writes have happened. The caller must call Acquire first, and Compact calls
+// Release when it is done. Errors are logged.
 func (d *DB) Compact(ranges []KeyRange) {
 	go func() {
 		defer d.Release()
@@ -127,9 +130,10 @@ func (d *DB) Compact(ranges []KeyRange) {
 	}()
 }
 
-// openPebble opens a database without a write-ahead log, because the Raft log serves as one. A
-// crash leaves a prefix of whole batches: a batch never spans two memtables, and memtables are
-// flushed in order. Each batch contains the position of its entry.
+// openPebble opens a database without a write-ahead log, because lost writes can be replayed from
+// the Raft log. A crash can lose the newest batches, but never leaves a partial batch or a gap: a
+// batch never spans two memtables, and memtables are flushed in order. Each batch contains the
+// position of its Raft entry, so replay resumes at the right place.
 func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	dir, log, halt := d.Join(name), d.Log, d.Halt
 	opts := &pebble.Options{
@@ -137,9 +141,10 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 		DisableWAL:            true,
 		MemTableSize:          8 << 20,
 		CacheSize:             32 << 20, // includes the memtables; small because the kernel also caches the files
-		L0CompactionThreshold: 12,       // one compaction merges six flushes
+		L0CompactionThreshold: 12,       // starts a compaction after every six memtable flushes
 		L0StopWritesThreshold: 36,
-		// Raise this only deliberately: older builds cannot open a newer format.
+		// Take care when raising this version: older builds cannot open a database in a newer
+		// format.
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
 		DisableAutomaticCompactions: noCompactions,
@@ -148,17 +153,21 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	opts.Experimental.SpanPolicyFunc = func(key []byte) (pebble.SpanPolicy, []byte, error) {
 		return pebble.SpanPolicy{}, tableEnd(d.AppendOnly, key), nil
 	}
-	// Large values are ciphertext or hashes. Compressing them costs time and saves nothing.
+	// Disable compression. The large values are ciphertext or hashes, which do not compress.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	for i := range opts.Levels {
-		// Most request IDs are new, so a Bloom filter usually avoids the disk read.
+		// Every request ID is looked up to detect retries, and most are not found. A Bloom filter
+		// usually avoids the disk read for those lookups.
 		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	var flush atomic.Pointer[error] // error of the last flush
 	opts.EventListener = &pebble.EventListener{
-		// A failed flush must halt the node. After a failed fsync the kernel may mark unwritten
-		// pages as clean, so a retry could succeed without the data. After a restart, Raft replays
-		// the entries. Pebble calls FlushEnd first, and then BackgroundError.
+		// A failed flush must halt the node instead of being retried. After a failed fsync the
+		// kernel may mark unwritten pages as clean, so a retry could succeed without writing the
+		// data. Halting loses nothing, because Raft replays the entries after a restart.
+		//
+		// Pebble calls FlushEnd before BackgroundError. FlushEnd saves the error, so that
+		// BackgroundError can tell a failed flush from other errors.
 		FlushEnd: func(info pebble.FlushInfo) { flush.Store(&info.Err) },
 		BackgroundError: func(err error) {
 			if ended := flush.Load(); ended != nil && *ended != nil && errors.Is(err, *ended) {
@@ -178,9 +187,10 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	return db, nil
 }
 
-// tableEnd returns the key at which an sstable that starts with the given key must end, or nil.
-// This gives each append-only range its own sstables. Otherwise each new sstable would overlap all
-// older ones, and compactions would rewrite the audit log over and over.
+// tableEnd tells Pebble where to split sstables. It returns the key at which an sstable that starts
+// with the given key must end, or nil for no limit. The splits give each append-only key prefix its
+// own sstables. Otherwise each new sstable would overlap all older ones, and compactions would
+// rewrite the audit log over and over.
 func tableEnd(appendOnly []string, key []byte) []byte {
 	for _, prefix := range appendOnly {
 		for _, end := range []string{prefix, prefix + "\xff"} {

@@ -18,10 +18,12 @@ const (
 	firstDatabase  = "db-000001"
 )
 
-// ExportDir is the name of the temporary directory of an export, below Dir.Path.
+// ExportDir is the name of the temporary directory that is created in Dir.Path while the state is
+// being exported.
 const ExportDir = "export.tmp"
 
-// Dir is the state directory. All fields are required.
+// Dir is the directory that holds the state machine's databases. All fields are required. The
+// directory contains:
 //
 //	CURRENT       the name of the database in use
 //	db-000001/    a Pebble database
@@ -30,11 +32,12 @@ type Dir struct {
 	Path string
 	Log  *slog.Logger
 	Halt func(error) // called when a flush fails or data is corrupt
-	// AppendOnly lists, in sorted order, the key prefixes whose ranges grow only at their end.
+	// AppendOnly lists, in sorted order, the key prefixes under which each new key sorts after all
+	// existing keys.
 	AppendOnly []string
 }
 
-// Join returns the path of an entry of the directory.
+// Join returns the path of the named file or subdirectory in d.
 func (d *Dir) Join(name string) string { return d.FS.PathJoin(d.Path, name) }
 
 // Open opens or creates the database with the given name. It returns Pebble's error.
@@ -56,8 +59,8 @@ func (d *Dir) Open(name string) (*DB, error) {
 	return db, nil
 }
 
-// OpenStaged opens a database that is being restored, with compactions disabled: Pebble panics if
-// opening fails during a compaction. It returns Pebble's error.
+// OpenStaged opens a database that is being restored. It disables compactions, because Pebble
+// panics if opening fails while a compaction is running. It returns any error from Pebble.
 func OpenStaged(d *Dir, name string) (*pebble.DB, error) { return openPebble(d, name, true) }
 
 // OpenReadOnly opens a Pebble checkpoint in d for reading. It returns Pebble's error.
@@ -67,13 +70,14 @@ func OpenReadOnly(d *Dir, name string) (*pebble.DB, error) {
 	})
 }
 
-// Current creates the directory if necessary, and returns the name of the database in use. If the
-// CURRENT file is missing, it accepts only the initial database, and only if isEmpty reports true
-// for it. It returns an error if CURRENT is damaged, or is missing although state exists, and the
-// errors of isEmpty, Pebble and the file system.
+// Current returns the name of the database in use, creating the directory if necessary. The name is
+// read from the CURRENT file. That file may be missing only if the directory has no database, or
+// only an initial database for which isEmpty reports true. Current returns an error if the file is
+// missing in any other case, or is damaged. It also returns errors from isEmpty, Pebble and the
+// file system.
 func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	if err := MakeDir(d.FS, d.Path); err != nil {
-		return "", fmt.Errorf("make state directory: %w", err)
+		return "", fmt.Errorf("create state directory: %w", err)
 	}
 	data, err := ReadFile(d.FS, d.Join(currentFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -91,8 +95,8 @@ func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 }
 
 // firstDatabase handles a missing CURRENT file, which is expected in a new directory or after a
-// crash during the first start. If state exists, it returns an error, because it cannot tell which
-// database is valid.
+// crash during the first start. If the directory already holds data, firstDatabase returns an
+// error, because it cannot tell which database is valid.
 func (d *Dir) firstDatabase(isEmpty func(*DB) (bool, error)) (string, error) {
 	names, err := d.FS.List(d.Path)
 	if err != nil {
@@ -121,8 +125,8 @@ func (d *Dir) firstDatabase(isEmpty func(*DB) (bool, error)) (string, error) {
 	return firstDatabase, nil
 }
 
-// SetCurrent atomically and durably records which database is in use. It returns the file system's
-// error, after which either the old or the new name may be recorded.
+// SetCurrent atomically and durably records which database is in use. If it returns a file system
+// error, the CURRENT file may hold either the old or the new name.
 func (d *Dir) SetCurrent(name string) error {
 	if err := WriteFile(d.FS, d.Path, currentFile, []byte(name+"\n")); err != nil {
 		return fmt.Errorf("record which database is in use: %w", err)
@@ -130,8 +134,8 @@ func (d *Dir) SetCurrent(name string) error {
 	return nil
 }
 
-// NextName returns an unused database name that sorts after current. It returns an error if current
-// is malformed or the directory is unreadable.
+// NextName returns an unused database name that sorts after the given name. It returns an error if
+// the given name is malformed or the directory is unreadable.
 func (d *Dir) NextName(current string) (string, error) {
 	var n int
 	if _, err := fmt.Sscanf(current, databasePrefix+"%d", &n); err != nil {

@@ -19,7 +19,8 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.log.Error("state store: " + fmt.Sprintf(format, args...))
 }
 
-// Fatalf must not return, because Pebble's in-memory state no longer matches the disk.
+// Fatalf halts the node and never returns. Pebble calls it when its in-memory state no longer
+// matches the disk.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	err := fmt.Errorf("state store: "+format, args...)
 	l.halt(err)

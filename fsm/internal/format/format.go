@@ -1,8 +1,10 @@
-// Package format is the versioned encoding that the log, the state and snapshots share: one format
-// byte, followed by msgpack with structs as arrays.
+// Package format implements the versioned encoding used in the Raft log, the state database and
+// snapshots. An encoded value is one format byte followed by msgpack, with structs encoded as
+// arrays.
 //
-// Field names are not encoded, so renaming a field changes nothing. After a tagged release, adding,
-// moving or removing a field requires a new format number and a new feature level.
+// Field names are not encoded, so a field can be renamed freely. Once a format has shipped in a
+// release, adding, moving or removing a field requires a new format number and a new cluster
+// feature level.
 package format
 
 import (
@@ -20,7 +22,7 @@ type UnknownError struct {
 	Got  uint64
 }
 
-// Error names the unknown format.
+// Error returns a message that names the unknown format.
 func (e *UnknownError) Error() string {
 	return fmt.Sprintf("unknown %s %d: written by another version of Hizo; install that version on this node",
 		e.What, e.Got)
@@ -39,7 +41,7 @@ var handle = func() *codec.MsgpackHandle {
 	h.ErrorIfNoArrayExpand = true
 	h.ErrorIfNoField = true
 	h.MaxDepth = 16
-	h.MaxInitLen = 256 // limits the allocation that a forged length can cause
+	h.MaxInitLen = 256 // limits the memory that a forged length prefix can make the decoder allocate
 	return h
 }()
 
@@ -62,14 +64,14 @@ func Encode(format byte, v any) []byte {
 	return out
 }
 
-// Decode decodes data, without its format byte, into v. It returns ErrMalformed for invalid or
-// trailing bytes. The error never quotes data.
+// Decode decodes data into v. The caller must already have removed the format byte. Decode returns
+// ErrMalformed for invalid or trailing bytes. The error never includes the input.
 func Decode(data []byte, v any) (err error) {
 	d := decoders.Get().(*codec.Decoder)
 	defer decoders.Put(d)
 	d.ResetBytes(data)
 	if err := d.Decode(v); err != nil {
-		// The library's error may quote the data, which must not get into logs.
+		// Discard the library's error. It may include the input, which must not appear in logs.
 		return ErrMalformed
 	}
 	if d.NumBytesRead() != len(data) {
@@ -79,8 +81,8 @@ func Decode(data []byte, v any) (err error) {
 }
 
 // Check verifies that data starts with the given format byte. It returns ErrMalformed if data is
-// empty, and an *UnknownError for another format. The first argument names the kind of data in that
-// error.
+// empty, and an *UnknownError if the first byte differs. The `what` argument names the kind of data
+// in the error message.
 func Check(what string, data []byte, known byte) error {
 	if len(data) == 0 {
 		return fmt.Errorf("%w: empty %s", ErrMalformed, what)

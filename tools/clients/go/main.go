@@ -1,4 +1,5 @@
-// This program is a test worker (../README.md) that uses the Go client of Vault or OpenBao.
+// This program tests Hizo's Vault-compatible API with the Go client library of Vault or OpenBao.
+// See ../README.md.
 package main
 
 import (
@@ -67,7 +68,7 @@ func person(c *client, path string) {
 
 	for n := 2; ; time.Sleep(20 * time.Millisecond) {
 		put, err := kv.Put(ctx, path, object{"n": strconv.Itoa(n)}, withCAS(n-1))
-		if e, responded := errors.AsType[*refusal](err); err != nil &&
+		if e, responded := errors.AsType[*rejection](err); err != nil &&
 			(!responded || e.StatusCode == 503 || e.StatusCode == 409) {
 			log.Print("repeating: ", err)
 			continue

@@ -13,5 +13,5 @@ var (
 type (
 	client       = api.Client
 	watcherInput = api.LifetimeWatcherInput
-	refusal      = api.ResponseError
+	rejection    = api.ResponseError
 )

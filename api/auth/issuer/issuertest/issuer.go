@@ -1,11 +1,12 @@
-// Package issuertest is a test kit for workload identity: an issuer that signs tokens as
-// Kubernetes, GitHub Actions and GitLab do and publishes its keys over TLS, and a SPIFFE trust
-// domain with its Workload API.
+// Package issuertest provides fakes for testing workload identity. Issuer signs tokens like those
+// of Kubernetes, GitHub Actions and GitLab, and publishes its keys over TLS. TrustDomain is a
+// SPIFFE trust domain with a Workload API.
 //
 //	ci := issuertest.New(t)
 //	token := ci.GitHub(audience, map[string]any{"ref": "refs/heads/main"})
 //
-// The tokens in testdata have the structure of those systems' tokens, with invented values.
+// The tokens in testdata have the structure of real Kubernetes, GitHub and GitLab tokens, with
+// invented values.
 package issuertest
 
 import (
@@ -32,13 +33,14 @@ import (
 //go:embed testdata
 var shapes embed.FS
 
-// Issuer signs tokens. It serves discovery at its URL, over TLS on loopback.
+// Issuer is a fake OIDC issuer that signs tokens. It serves its discovery document and keys at URL,
+// over TLS on loopback.
 type Issuer struct {
 	URL string
 	CA  []byte // server certificate in PEM
 	// Now is the issuer's clock.
 	Now func() time.Time
-	// Fetched counts the responses with keys.
+	// Fetched counts how often the issuer has served its keys.
 	Fetched atomic.Int64
 
 	t      testing.TB
@@ -46,7 +48,7 @@ type Issuer struct {
 
 	mu      sync.Mutex
 	keys    []jose.JSONWebKey // private keys; the last key signs
-	handler http.HandlerFunc  // replaces Serve if not nil
+	handler http.HandlerFunc  // if not nil, handles requests instead of the Serve method
 }
 
 var rsaKey = sync.OnceValue(func() *rsa.PrivateKey {
@@ -80,7 +82,7 @@ func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 	i.Serve(w, r)
 }
 
-// Serve responds as a normal issuer does, with discovery and keys.
+// Serve is the default handler. It serves the OIDC discovery document and the public keys.
 func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
 	case "/.well-known/openid-configuration":
@@ -187,8 +189,9 @@ func SignWith(t testing.TB, key jose.SigningKey, payload []byte) string {
 	return text
 }
 
-// Claims returns the claims of a token of system ("kubernetes", "github" or "gitlab") that is valid
-// for ten minutes, with changes applied. A nil value in changes removes the claim.
+// Claims returns the claims of a token that is valid for ten minutes. The system argument selects
+// the token's format: "kubernetes", "github" or "gitlab". Entries in the changes map override
+// claims, and a nil value removes a claim.
 func (i *Issuer) Claims(system, audience string, changes map[string]any) map[string]any {
 	i.t.Helper()
 	data, err := shapes.ReadFile("testdata/" + system + ".json")

@@ -32,7 +32,7 @@ func NewProvider(t testing.TB) *Provider {
 			p.replying.Lock()
 			defer p.replying.Unlock()
 			p.posts = append(p.posts, r)
-			w.Header().Set("Location", "/token") // needed if the test has set a redirect status
+			w.Header().Set("Location", "/token") // only matters if the test has set a 3xx status
 			w.WriteHeader(p.status)
 			fmt.Fprint(w, p.body)
 		case r.URL.Path == "/keys":
@@ -52,8 +52,8 @@ func (p *Provider) Reply(status int, body string) {
 	p.status, p.body = status, body
 }
 
-// ReplyToken sets the response to an ID token with iss, aud, iat, exp and these claims. A nil value
-// removes a claim.
+// ReplyToken makes the provider respond with an ID token that has the claims iss, aud, iat and exp.
+// Entries in the changes map add or override claims, and a nil value removes a claim.
 func (p *Provider) ReplyToken(changes map[string]any) {
 	now := p.Now().Unix()
 	claims := map[string]any{"iss": p.URL, "aud": ClientID, "iat": now, "exp": now + 3600}
@@ -62,8 +62,8 @@ func (p *Provider) ReplyToken(changes map[string]any) {
 	p.Reply(http.StatusOK, fmt.Sprintf(`{"id_token": %q}`, p.Sign(claims)))
 }
 
-// ReplyDeviceCode sets the response to a device code that expires after the given number of seconds
-// and has no polling interval.
+// ReplyDeviceCode makes the provider respond with a device code that expires after the given number
+// of seconds. The response specifies no polling interval.
 func (p *Provider) ReplyDeviceCode(seconds int) {
 	p.Reply(http.StatusOK,
 		fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))

@@ -1,4 +1,4 @@
-// Package passkeytest is a passkey in software, for tests without a browser.
+// Package passkeytest simulates a passkey, for tests without a browser.
 package passkeytest
 
 import (
@@ -28,7 +28,7 @@ type Key struct {
 	t testing.TB
 }
 
-// New makes a P-256 passkey for an origin.
+// New creates a P-256 passkey for an origin.
 func New(t testing.TB, origin string) *Key {
 	signer, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -37,7 +37,7 @@ class Agent(Endpoint):
             raise
         return connection
 
-    def refused(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any) -> Error:
         if "error" not in payload:
             return Invalid(
                 "UNSUPPORTED", f"the agent at {address} does not know this request", "check the name, and upgrade hizo"
@@ -76,9 +76,9 @@ class Agent(Endpoint):
             time.sleep(next(pause))
         raise Unavailable("TIMEOUT", "the agent has not got its variables", next_step)
 
-    def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
-        next_step = f"move {', '.join(sealed)} to `variables` in the agent's configuration, and call hizo.env()"
-        raise Invalid("UNSUPPORTED", "the agent's socket takes no sealed values", next_step)
+    def decrypt(self, encrypted: Mapping[str, str]) -> dict[str, Secret]:
+        next_step = f"move {', '.join(encrypted)} to `variables` in the agent's configuration, and call hizo.env()"
+        raise Invalid("UNSUPPORTED", "the agent's socket takes no encrypted variables", next_step)
 
     def subscribe(self, secret: str) -> "_Subscription":
         return _Subscription(self, secret)

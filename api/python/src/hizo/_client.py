@@ -142,8 +142,8 @@ class Client:
         wanted = {found: parse_field(found) for text in texts.values() for found in _composition.references(text)}
         values = dict(zip(wanted, self._transport().get(list(wanted.values())), strict=True)) if wanted else {}
         variables = {name: _composition.fill(name, text, values.__getitem__) for name, text in texts.items()}
-        if sealed := {name: text for name, text in texts.items() if text.startswith("hizo:v1:")}:
-            variables |= self._transport().decrypt(sealed)
+        if encrypted := {name: text for name, text in texts.items() if text.startswith("hizo:v1:")}:
+            variables |= self._transport().decrypt(encrypted)
         return _export(variables)
 
     def follow(self, reference: str) -> Follower:

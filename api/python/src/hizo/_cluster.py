@@ -85,7 +85,7 @@ class Cluster(Endpoint):
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return tls.wrap_socket(plain, server_hostname=_SERVER_NAME)
 
-    def refused(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any) -> Error:
         info = (payload.get("details") or [{}])[0].get("debug", {})
         reason = info.get("reason") or {404: "UNSUPPORTED", 501: "UNSUPPORTED", 503: "UNREACHABLE"}.get(status, "INTERNAL")
         error = from_reason(reason, payload.get("message", f"{address} returned the status {status}"))

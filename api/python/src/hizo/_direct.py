@@ -90,11 +90,11 @@ class Direct:
                 return versions
 
     def variables(self) -> dict[str, Secret]:
-        sealed = [{"name": name, "text": text} for name, text in os.environ.items() if text.startswith("hizo:v1:")]
-        injection = _Injection(self._cluster, pipeline=True, sealed=sealed)
+        encrypted = [{"name": name, "text": text} for name, text in os.environ.items() if text.startswith("hizo:v1:")]
+        injection = _Injection(self._cluster, pipeline=True, encrypted=encrypted)
         # A variable that is set and not encrypted was decrypted by an earlier call.
         if missing := [name for name in injection.payload["missing"] if name not in os.environ]:
-            message = f"the pipeline expects sealed values in {', '.join(missing)}"
+            message = f"the pipeline expects encrypted variables in {', '.join(missing)}"
             raise Invalid(
                 "INVALID", message, "set these variables to the output of `hizo pipeline encrypt`, or call hizo.load_env() first"
             )
@@ -102,8 +102,8 @@ class Direct:
             logging.getLogger("hizo").warning("%s", warning)
         return injection.variables()
 
-    def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
-        return _Injection(self._cluster, sealed=[{"name": name, "text": text} for name, text in sealed.items()]).variables()
+    def decrypt(self, encrypted: Mapping[str, str]) -> dict[str, Secret]:
+        return _Injection(self._cluster, encrypted=[{"name": name, "text": text} for name, text in encrypted.items()]).variables()
 
     def subscribe(self, secret: str) -> "_Consumer":
         return _Consumer(self._cluster, secret, lambda: self.fields(secret, 0, consumer=True))

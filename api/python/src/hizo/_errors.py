@@ -55,7 +55,7 @@ _REASONS: dict[str, tuple[type[Error], str]] = {
     "DESTROYED": (NotFound, "use another version"),
     "INVALID": (Invalid, "correct the request"),
     "UNSUPPORTED": (Invalid, "upgrade hizod"),
-    "SEALED": (Unavailable, "ask an operator for `hizo cluster unseal`"),
+    "SEALED": (Unavailable, "ask the key holders to run `hizo cluster unseal`"),
     **dict.fromkeys(("NOT_LEADER", "NOT_INITIALIZED", "SHUTDOWN", "BEHIND", "SUPERSEDED", "CLOCK_SKEW", "DISK_FULL"), _AGAIN),
     **dict.fromkeys(("OVERLOADED", "RATE_LIMITED", "UNKNOWN_OUTCOME", "CANCELED", "UNREACHABLE", "TIMEOUT"), _AGAIN),
 }

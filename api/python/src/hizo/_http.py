@@ -45,7 +45,7 @@ class Endpoint(ABC):
     def connect(self, address: str, timeout: float) -> socket.socket: ...
 
     @abstractmethod
-    def refused(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any) -> Error:
         """Returns the error for a response. Only Unavailable leads to another attempt."""
 
     @abstractmethod
@@ -110,7 +110,7 @@ class Endpoint(ABC):
                     on_failure.pop_all()
                     return connection, payload
                 is_json = "json" in response.getheader("Content-Type", "")
-                error = self.refused(address, response.status, json.loads(response.read()) if is_json else {})
+                error = self.error_from(address, response.status, json.loads(response.read()) if is_json else {})
             except _BROKEN as broken:
                 error = self.unreachable(address, str(broken) if isinstance(broken, OSError) else "the response is malformed")
         raise error  # outside of the handler, because the error that it caught may hold a part of the response

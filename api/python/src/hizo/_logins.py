@@ -57,8 +57,8 @@ def replaced(follower: Follower, version: int) -> bool:
         return False
 
 
-def maybe_refused(error: Exception) -> bool:
-    """Says whether a database may have refused the password. Drivers have no common error for that."""
+def maybe_rejected(error: Exception) -> bool:
+    """Reports whether error may be an authentication failure. Drivers have no common type for it."""
     return not isinstance(error, OSError) and getattr(getattr(error, "pgconn", None), "used_password", True)
 
 
@@ -86,13 +86,13 @@ class Login:
 class Logins:
     """Opens the connections of one pool, and has the pool close the outdated ones.
 
-    refused says whether an error of a login is a reason to fetch the secret again.
+    rejected reports whether a login error should trigger a new fetch of the secret.
     """
 
     def __init__(
-        self, secret: Source, fields: tuple[str, str], library: str, refused: Callable[[Exception], bool] = maybe_refused
+        self, secret: Source, fields: tuple[str, str], library: str, rejected: Callable[[Exception], bool] = maybe_rejected
     ) -> None:
-        self._follower, self._fields, self._library, self._refused = follower_of(secret), fields, library, refused
+        self._follower, self._fields, self._library, self._rejected = follower_of(secret), fields, library, rejected
         self._logins: set[weakref.ref[Login]] = set()  # Unlike a WeakSet, a set can be copied while other threads add to it.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._sweep: Callable[[], Callable[[], object] | None] = lambda: None
@@ -102,13 +102,13 @@ class Logins:
             current[field]  # A missing field raises now, and not later in a worker of the pool.
 
     def connect(self, connect: Callable[[str, str], T], *, retry: bool = True) -> tuple[T, Login]:
-        """Calls connect(user, password). If that is refused and the cluster has another version, calls it once more."""
+        """Calls connect(user, password). After a rejected login, retries once if there is a newer version."""
         hold = self._follower.hold(label(self._library))
         try:
             return connect(*self._reveal(hold)), self._keep(hold)
         except BaseException as error:
             hold.release()
-            if not (retry and self._is_refusal(error) and replaced(self._follower, hold.version)):
+            if not (retry and self._is_rejection(error) and replaced(self._follower, hold.version)):
                 raise
         return self.connect(connect, retry=False)
 
@@ -119,7 +119,7 @@ class Logins:
             return await connect(*self._reveal(hold)), self._keep(hold)
         except BaseException as error:
             hold.release()
-            if not (retry and self._is_refusal(error) and await asyncio.to_thread(replaced, self._follower, hold.version)):
+            if not (retry and self._is_rejection(error) and await asyncio.to_thread(replaced, self._follower, hold.version)):
                 raise
         return await self.connect_async(connect, retry=False)
 
@@ -134,8 +134,8 @@ class Logins:
         cancel = self._follower.on_change(lambda _: method() if (method := start()) else None)
         weakref.finalize(self, cancel)
 
-    def _is_refusal(self, error: BaseException) -> bool:
-        return isinstance(error, Exception) and self._refused(error)
+    def _is_rejection(self, error: BaseException) -> bool:
+        return isinstance(error, Exception) and self._rejected(error)
 
     def _reveal(self, hold: Hold) -> list[str]:
         return [hold.fields[field].reveal() for field in self._fields]

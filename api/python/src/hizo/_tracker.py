@@ -56,7 +56,7 @@ class Tracker:
         self._holds: dict[weakref.ref[Hold], int] = {}  # with their versions
         self._fields = subscription.start()
         self._changed = time.monotonic()
-        self._refusal: Error | None = None
+        self._rejection: Error | None = None
 
         self._reporter = threading.Thread(
             target=self._report, args=[self._fields.version], name=f"hizo report {name}", daemon=True
@@ -84,8 +84,8 @@ class Tracker:
     def current(self) -> Fields:
         if self._stopped.is_set() and not self._exiting:  # other exit handlers may still save their work
             raise Invalid("CLOSED", f"the client that followed {self._name} is closed", "call follow() again")
-        if refusal := self._refusal:
-            raise type(refusal)(*refusal.args)
+        if rejection := self._rejection:
+            raise type(rejection)(*rejection.args)
         return self._fields
 
     def hold(self, follower: object, label: str) -> Hold:
@@ -128,13 +128,13 @@ class Tracker:
         with self._lock:
             if fields.version != self._fields.version:
                 self._changed = time.monotonic()
-            self._fields, self._refusal = fields, None
+            self._fields, self._rejection = fields, None
         self._wakes.put(None)
 
     def _remember(self, error: Exception) -> None:
         """A denial or a missing secret invalidates the value. An outage or an expired token does not."""
         if isinstance(error, Error) and (isinstance(error, NotFound) or error.reason == "PERMISSION_DENIED"):
-            self._refusal = type(error)(*error.args)  # a traceback would keep the caller's holds alive
+            self._rejection = type(error)(*error.args)  # a traceback would keep the caller's holds alive
 
     def _watch(self) -> None:
         pause = pauses(_LONGEST_PAUSE)
@@ -155,7 +155,7 @@ class Tracker:
         for pause in pauses(_LONGEST_PAUSE):
             try:
                 with self._fetching:
-                    if version != self._fields.version or self._refusal:
+                    if version != self._fields.version or self._rejection:
                         self._fetch(fresh=False)
                 return
             except Error as error:

@@ -41,7 +41,7 @@ class Transport(Protocol):
 
     def variables(self) -> dict[str, Secret]: ...
 
-    def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
+    def decrypt(self, encrypted: Mapping[str, str]) -> dict[str, Secret]:
         """Returns the values of encrypted variables."""
 
     def subscribe(self, secret: str) -> Subscription: ...

@@ -14,7 +14,7 @@ from ._logins import Source, follower_of, label, replaced
 __all__ = ["session"]
 
 # The response to HEAD has no body, so its code is the bare status.
-_REFUSALS = {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidClientTokenId", "UnrecognizedClientException", "403"}
+_REJECTIONS = {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidClientTokenId", "UnrecognizedClientException", "403"}
 
 
 def session(secret: Source, *, fields: tuple[str, str] = ("access_key_id", "secret_access_key"), **options: Any) -> boto3.Session:
@@ -70,9 +70,9 @@ class _Key(Credentials):
     def retry_delay(self, response: Any, request_dict: dict[str, Any], **_: Any) -> int | None:
         """Returns 0 seconds if botocore shall sign and send the request again."""
         context = request_dict["context"]
-        if not response or response[1].get("Error", {}).get("Code") not in _REFUSALS or "hizo_refused" in context:
+        if not response or response[1].get("Error", {}).get("Code") not in _REJECTIONS or "hizo_rejected" in context:
             return None
-        context["hizo_refused"] = True
+        context["hizo_rejected"] = True
         return 0 if replaced(self._follower, context["hizo_hold"].version) else None
 
 

@@ -84,9 +84,9 @@ class _Memory:
 
     def fields(self, secret: str, version: int) -> Fields:
         if secret in self.denied:
-            raise from_reason("PERMISSION_DENIED", f"the fake refuses {secret}")
+            raise from_reason("PERMISSION_DENIED", f"the fake denies {secret}")
         if max(version, 1) > len(self.versions.get(secret, ())):
-            raise from_reason("NOT_FOUND", f"the fake has no such version of {secret}")
+            raise from_reason("NOT_FOUND", f"version of secret {secret} not found in the fake")
         return self.versions[secret][version - 1]
 
     def available(self) -> dict[str, int]:
@@ -95,8 +95,8 @@ class _Memory:
     def variables(self) -> dict[str, Secret]:
         return {name: self.get([reference])[0] for name, reference in self._variables.items()}
 
-    def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
-        raise Invalid("UNSUPPORTED", "the fake can't decrypt sealed values", "use a file with plain values in the test")
+    def decrypt(self, encrypted: Mapping[str, str]) -> dict[str, Secret]:
+        raise Invalid("UNSUPPORTED", "the fake has no encrypted variables", "use a file with plain values in the test")
 
     def subscribe(self, secret: str) -> _Subscription:
         return _Subscription(self, secret)

@@ -57,16 +57,16 @@ def test_an_agent_without_variables_is_an_error(agent):
         hizo.Client(agent=agent.socket, timeout=0.2).env()
 
 
-def test_sealed_values(cluster, use, tmp_path):
-    job = cluster.job("KEY=sealed")
+def test_encrypted_variables(cluster, use, tmp_path):
+    job = cluster.job("KEY=encrypted")
     (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
-    sealed = cluster.hizo(f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
+    encrypted = cluster.hizo(f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
     use(job.direct())
-    with pytest.raises(hizo.Invalid, match="expects sealed values in KEY"):
+    with pytest.raises(hizo.Invalid, match="expects encrypted variables in KEY"):
         hizo.env()
-    (tmp_path / ".env").write_text(f"KEY={sealed}")
+    (tmp_path / ".env").write_text(f"KEY={encrypted}")
     assert hizo.load_env(tmp_path / ".env")["KEY"].reveal() == "hunter2"
-    os.environ["KEY"] = sealed
+    os.environ["KEY"] = encrypted
     for _ in range(2):
         hizo.env()
         assert os.environ["KEY"] == "hunter2"

@@ -44,7 +44,7 @@ def test_the_last_hold_acknowledges(cluster, secret, transport):
     assert transport == "agent" or uses(cluster, secret) == []
 
 
-def test_a_refusal_ends_the_use_until_the_next_grant(cluster, secret, job, transport):
+def test_a_rejection_ends_the_use_until_the_next_grant(cluster, secret, job, transport):
     password = hizo.follow(f"{secret}#password")
 
     def outcome():
@@ -182,7 +182,7 @@ def test_async_for_acknowledges_after_its_body():
 
 
 @pytest.mark.parametrize("ending", [hizo.Denied, StopAsyncIteration])
-def test_async_for_ends_at_a_refusal_and_at_close(ending):
+def test_async_for_ends_at_a_rejection_and_at_close(ending):
     async def follow():
         db = await hizo.aio.follow("ml/db")
         await anext(versions := aiter(db))
@@ -194,7 +194,7 @@ def test_async_for_ends_at_a_refusal_and_at_close(ending):
         asyncio.run(asyncio.wait_for(follow(), PATIENCE))
 
 
-def test_the_fake_refuses():
+def test_the_fake_rejects():
     with Fake({"ml/db": {"password": "one"}}, {"PW": "ml/db#password"}) as fake:
         db = hizo.follow("ml/db")
         assert (hizo.available(), hizo.variables()["PW"].reveal()) == ({"ml/db": 1}, "one")

@@ -62,7 +62,7 @@ def test_a_request_on_its_way_keeps_the_old_key(cluster, account, use, caplog):
 
 
 @pytest.mark.parametrize("mode", ["standard", *(pytest.param(mode, marks=pytest.mark.heavy) for mode in ("legacy", "adaptive"))])
-def test_a_refused_key_is_fetched_again_once(cluster, account, secret, job, use, mode):
+def test_a_rejected_key_is_fetched_again_once(cluster, account, secret, job, use, mode):
     use(job.direct())
     follower, right = hizo.follow(secret), list(key(account).values())
     versions = [("app", "wrong again"), right]

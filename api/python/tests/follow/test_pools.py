@@ -288,7 +288,7 @@ def test_a_client_that_takes_a_callable(account):
 
 
 @only(pools.Engine)
-def test_mistakes_are_refused_at_once(account, pool):
+def test_mistakes_are_rejected_at_once(account, pool):
     pool.open(account.server.url, account.secret)
     with pytest.raises(ValueError, match="already"):
         hizo.sqlalchemy.follow(pool.engine, account.secret)

@@ -53,4 +53,4 @@ for worker in workers:
 
 def test_64_forked_workers_cause_one_call(cluster, secret, job, agent):
     run(sys.executable, "-c", MANY_WORKERS, f"{secret}#password")
-    assert len(cluster.json(f"audit search --principal workload/{job.name} --releases-and-refusals")["records"]) == 1
+    assert len(cluster.json(f"audit search --principal workload/{job.name} --releases-and-denials")["records"]) == 1

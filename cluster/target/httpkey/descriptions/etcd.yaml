@@ -7,5 +7,5 @@ proof:
   do: POST /v3/auth/authenticate
   json: {name: "{key.username}", password: "{key.password}"}
   ok: ["200"]
-  refused: ["400 /message=etcdserver: authentication failed, invalid user ID or password"]
+  rejected: ["400 /message=etcdserver: authentication failed, invalid user ID or password"]
 end: {do: POST /v3/auth/user/changepw, json: {name: "{old.username}", password: "{random}"}}

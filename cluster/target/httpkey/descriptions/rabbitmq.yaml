@@ -6,5 +6,5 @@ proof:
   do: GET /api/whoami
   headers: {Basic: "{key.username}:{key.password}"}
   ok: ["200", "401 /reason=Not management user"]
-  refused: ["401 /reason=Login failed", "401 /reason=Not_Authorized"]
+  rejected: ["401 /reason=Login failed", "401 /reason=Not_Authorized"]
 end: {do: "PUT /api/users/{old.username}", json: {password_hash: "", tags: ""}}

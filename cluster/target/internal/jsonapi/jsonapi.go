@@ -26,8 +26,8 @@ const (
 	requestTimeout   = 10 * time.Second // time limit for one request and its response
 )
 
-// Client is a JSON API at one origin, for one call of a target. It follows no redirect and uses no
-// proxy.
+// Client calls a JSON API at one origin, for the duration of one rotation step. It follows no
+// redirects and uses no proxy.
 type Client struct {
 	target.Step
 	Base      *url.URL
@@ -86,8 +86,8 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	return result, nil
 }
 
-// StatusError returns the error for an unexpected status of an administrator's request. call names
-// the request, and must not contain a secret.
+// StatusError returns the error for an unexpected status of an administrator's request. The call
+// argument names the request, and must not contain a secret.
 func (h Client) StatusError(call string, status int) error {
 	switch {
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
@@ -141,8 +141,9 @@ func BasicAuth(username, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(username+":"+password))
 }
 
-// Matches reports whether the response matches one of the patterns. Body values other than strings
-// are compared in their JSON encoding.
+// Matches reports whether the response matches one of the patterns. A pattern is a status, such as
+// "404", or a status and a condition on the body, such as "401 /reason=Login failed". Body values
+// other than strings are compared in their JSON encoding.
 func (a Response) Matches(patterns ...string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		status, condition, more := strings.Cut(pattern, " ")

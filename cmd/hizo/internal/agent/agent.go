@@ -1,14 +1,14 @@
 // Package agent supplies the jobs of a host with secrets. It renders files from templates, runs a
-// command with the values in its environment, and serves them on a Unix socket. It reports the
-// versions in use to the cluster, so that a rotation can wait for them. If the pipeline allows it,
-// the agent caches the values on disk, encrypted, so that it can start while the cluster is
-// unreachable.
+// command with the values in its environment, and serves the values on a Unix socket. It reports
+// the secret versions in use to the cluster, so that a rotation does not retire a version that is
+// still needed. If the pipeline allows it, the agent keeps an encrypted cache of the values on
+// disk, so that it can start while the cluster is unreachable.
 //
-// Failure model: when the agent exits, its files remain, and its consumer registration is removed
-// or goes stale. After a crash, each file has either its old or its new content. While the cluster
-// is unreachable, the agent continues with the values that it has. The socket and the cache stop
-// serving those values after the pipeline's offline limit. Secrets that are fetched on demand are
-// served only while the cluster is reachable.
+// Failure model: when the agent exits, its files remain. Its registration with the cluster as a
+// consumer of secrets is removed or goes stale. After a crash, each file has either its old or its
+// new content. While the cluster is unreachable, the agent continues with the values that it has.
+// The socket and the cache stop serving those values once the pipeline's time limit for offline use
+// has passed. Secrets that are fetched on demand are served only while the cluster is reachable.
 package agent
 
 import (
@@ -34,26 +34,28 @@ import (
 
 // Agent delivers secrets to the files, the command and the sockets that its Config names.
 type Agent struct {
-	environ       []string // environment that commands inherit
-	cfg           *Config
-	source        values.Source
-	cluster       *client.Client
-	id            string           // consumer ID
+	environ []string // environment that commands inherit
+	cfg     *Config
+	source  values.Source
+	cluster *client.Client
+	// ID under which the agent registers with the cluster as a consumer of secrets
+	id            string
 	isUnavailable func(error) bool // reports whether an error means that the cluster is unavailable
 	log           *slog.Logger
 	cache         *cache // nil if nothing is cached on disk
 
 	files   []*file
 	socket  *socket
-	updates chan *values.Set       // new values for the command
-	used    chan map[string]uint32 // secret versions that the command uses; buffers only the latest report
+	updates chan *values.Set // carries new secret values to the supervised command
+	// receives the secret versions that the command uses; only the latest map is buffered
+	used chan map[string]uint32
 
 	servers   []*http.Server
-	processes *processes // nil if nothing is fetched on demand
+	processes *processes // tracks the processes that request secrets on demand; nil if none is allowed to
 
 	mu sync.Mutex
-	// secret versions in use, keyed by recipient (file, command, socket or processes), then by
-	// secret
+	// inUse holds the secret versions in use. The outer key names the recipient: a file, the
+	// command, the socket or the client processes. The inner key names the secret.
 	inUse map[string]map[string]uint32
 	acks  *values.Acknowledger
 }
@@ -62,11 +64,11 @@ type Agent struct {
 type Options struct {
 	Config        *Config
 	Source        values.Source
-	Cluster       *client.Client // client that serves Config.VaultAPI and Config.OnDemand
-	Broker        *broker.Broker // credential proxy that serves Config.Connect
-	ID            string         // consumer ID under which Source registers
+	Cluster       *client.Client // used for the Vault-compatible API and for secrets fetched on demand
+	Broker        *broker.Broker // credential proxy for the listeners in Config.Connect
+	ID            string         // ID under which Source registers with the cluster as a consumer of secrets
 	IsUnavailable func(error) bool
-	CA            []byte // the cluster's CA, to which the cache is bound
+	CA            []byte // the cluster's CA certificate; a cache written for another CA cannot be read
 	Log           *slog.Logger
 	// Environ is the environment that commands inherit. If nil, they get the environment of this
 	// process without credentials.
@@ -117,8 +119,8 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	if err := a.listen(); err != nil {
 		return 0, err
 	}
-	// Register as a consumer before delivering any value. If the cluster is unreachable, the
-	// registration is retried later.
+	// Before delivering any value, tell the cluster which secret versions this agent uses. If the
+	// cluster is unreachable, the report is retried later.
 	said := set.Versions()
 	if cached || a.source.Uses(ctx, said) != nil {
 		said = nil
@@ -130,7 +132,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
 	if err := a.update(ctx, set, until); err != nil {
-		return 0, err // a write error is fatal at startup; later it is only logged
+		return 0, err // failing to write a file is fatal only at startup; later failures are logged
 	}
 	if a.processes != nil {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
@@ -262,8 +264,8 @@ func (a *Agent) updateCache(set *values.Set) {
 	}
 }
 
-// update delivers new values to the files and the socket. The until argument is the expiry time of
-// cached values, or zero for freshly fetched values.
+// update delivers new values to the files and the socket. The `until` argument is the expiry time
+// of cached values, or zero for freshly fetched values.
 func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) error {
 	var errs []error
 	for _, f := range a.files {
@@ -366,7 +368,8 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 }
 
 // refreshingSource wraps a source and refetches the values periodically, even if nothing has
-// changed. Each fetch restarts the period for which the values may be used offline.
+// changed. Cached values may be used only for a limited time after the last fetch, so refetching
+// keeps the cache from expiring.
 type refreshingSource struct {
 	values.Source
 	every time.Duration

@@ -196,7 +196,7 @@ func run(t *testing.T, cfg *Config, src values.Source) *running {
 	return r
 }
 
-// overtaken is a source whose values are replaced before the agent has registered as a consumer. No
+// overtaken is a source whose values change before the agent has registered as their consumer. No
 // watch event reports the change.
 type overtaken struct{ *source }
 
@@ -238,7 +238,7 @@ files:
   - path: other
     template: '{{variable "OTHER" | json}}'
     reload:
-      command: [/bin/sh, -c, 'test ! -e `+dir+`/refuse; code=$?; echo reloaded >>`+dir+`/log; exit $code']
+      command: [/bin/sh, -c, 'test ! -e `+dir+`/reject; code=$?; echo reloaded >>`+dir+`/log; exit $code']
 `)
 	if err := os.WriteFile(filepath.Join(dir, "other"), []byte(`"a"`), 0o400); err != nil { // the file already has the expected content and mode
 		t.Fatal(err)
@@ -255,13 +255,13 @@ files:
 		t.Error("a file that was as it should be was reloaded")
 	}
 	// If the reload fails, the program that reads the file still uses the old value.
-	if err := os.WriteFile(filepath.Join(dir, "refuse"), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "reject"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	src.put(set(2, "one", "b"))
 	await(t, "a reload", holds(filepath.Join(dir, "log"), "reloaded\n"))
 	src.hears(t, "map[ml/db:2 ml/other:1]")
-	if err := os.Remove(filepath.Join(dir, "refuse")); err != nil {
+	if err := os.Remove(filepath.Join(dir, "reject")); err != nil {
 		t.Fatal(err)
 	}
 	src.put(set(3, "one", "b")) // the file is already correct; the failed reload is retried

@@ -21,11 +21,14 @@ import (
 
 // AWSConfig configures the endpoint from which AWS SDKs get an access key.
 type AWSConfig struct {
-	Listen    string   `yaml:"listen"`     // a loopback address with its port
-	Secret    string   `yaml:"secret"`     // VAULT/PATH, with the fields access_key_id and secret_access_key
-	TokenFile string   `yaml:"token_file"` // holds the Authorization header that SDKs send; created if missing
-	Users     []string `yaml:"users"`      // names, numbers, or "*" for all who have the token; default: the agent's user
-	Lifetime  Duration `yaml:"lifetime"`   // time until the key expires; default 30m
+	Listen string `yaml:"listen"` // a loopback address with its port
+	// VAULT/PATH of a secret with the fields access_key_id and secret_access_key
+	Secret    string `yaml:"secret"`
+	TokenFile string `yaml:"token_file"` // holds the Authorization header that SDKs send; created if missing
+	// Users lists the local users who are allowed to connect, by name or ID. "*" allows anyone who
+	// has the token in TokenFile. The default is the agent's user.
+	Users    []string `yaml:"users"`
+	Lifetime Duration `yaml:"lifetime"` // how long a served access key is valid; default 30m
 
 	secret   name.Resource
 	lifetime time.Duration
@@ -33,8 +36,9 @@ type AWSConfig struct {
 }
 
 const (
-	// minKeyLeft is the minimum remaining lifetime of a served key. During a key's last 15 minutes,
-	// boto3 refreshes it before every request.
+	// minKeyLeft is the minimum remaining lifetime of an access key that the agent serves. It
+	// exceeds 15 minutes, because boto3 refreshes a key before every request once less than that
+	// remains.
 	minKeyLeft = 16 * time.Minute
 	minToken   = 16 // minimum length of the authorization token, in characters
 )
@@ -61,7 +65,7 @@ func (c *AWSConfig) check() (err error) {
 type awsCredentials struct {
 	AccessKeyID     string `json:"AccessKeyId"`
 	SecretAccessKey string `json:"SecretAccessKey"`
-	Token           string `json:"Token"` // always empty; boto3 fails without it
+	Token           string `json:"Token"` // always empty, but boto3 fails if the field is missing
 	Expiration      string `json:"Expiration"`
 
 	version uint32
@@ -115,7 +119,7 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	server.ReadTimeout = headerTimeout
 	log.Info("the endpoint for AWS SDKs is ready", slog.String("address", l.Addr().String()))
 	go serve(server, newLimitListener(l, c.allowed.user, func(uid uint32) int {
-		if uid == nobody {
+		if uid == unknownUID {
 			return maxOfUser
 		}
 		return maxOnDemand
@@ -126,8 +130,8 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	}, nil
 }
 
-// token loads or creates the authorization token. It persists across restarts of the agent, because
-// running jobs still use it.
+// token reads the authorization token from TokenFile, or creates it. The token must survive a
+// restart of the agent, because running jobs still use it.
 func (c *AWSConfig) token() (string, error) {
 	text, err := os.ReadFile(c.TokenFile)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -26,9 +26,10 @@ import (
 //
 // The scope is a hash of the cluster's CA and of everything that the configuration requests, so
 // another configuration cannot read this cache. The key file holds 32 random bytes in hex. Anyone
-// with both files can read the values. The key protects a copy of the cache file alone, such as a
-// backup or a discarded disk; it does not protect against the agent's user or root. Expiry relies
-// on the timestamps in the file, so setting the clock back extends it.
+// with both files can read the values, including root and the agent's user. Encryption helps only
+// if the cache file leaks without the key file, for example in a backup or on a discarded disk.
+// Expiry relies on the timestamps in the file, so setting the clock back extends the cache's
+// lifetime.
 const (
 	cacheMagic  = "hizo-agent-cache-1\n"
 	cacheDomain = "hizo/agent-cache/v1"
@@ -89,7 +90,8 @@ func openCache(cfg CacheConfig, job values.Job, ca []byte) (*cache, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cache: key: %w", err)
 	}
-	// The cache scope is a hash of the whole request, except the agent's name in the audit log.
+	// The scope binds the cache to this configuration: it is a hash of the CA certificate and of
+	// the request for values. Leave out Execution, which only names the agent in the audit log.
 	job.Execution = ""
 	asked, err := json.Marshal(job)
 	if err != nil {
@@ -147,7 +149,7 @@ func (c *cache) store(set *values.Set) error {
 	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix()}
 	for _, v := range set.Values {
 		if v.Leased {
-			continue // leases are not cached: they are revoked when the agent exits
+			continue // do not cache leased credentials, which are revoked when the agent exits
 		}
 		s.Values = append(s.Values, toStored(v))
 	}

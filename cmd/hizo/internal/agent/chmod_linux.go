@@ -10,8 +10,8 @@ import (
 )
 
 // chmodNoFollow sets the mode of a newly created socket or directory without following symbolic
-// links. A job that can write to the parent directory could have replaced it with a link to the
-// agent's credential.
+// links. Otherwise a job with write access to the parent directory could replace path with a link,
+// and make the agent's credential file readable.
 func chmodNoFollow(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -22,7 +22,8 @@ func chmodNoFollow(path string, mode os.FileMode) error {
 		return fmt.Errorf("%s was replaced: use a directory to which only the agent can write", path)
 	}
 	err = os.Chmod(fmt.Sprint("/proc/self/fd/", f.Fd()), mode)
-	if errors.Is(err, fs.ErrNotExist) { // /proc is not mounted; this fallback needs Linux 6.6
+	// /proc is not mounted, so use a fallback that needs Linux 6.6 or later
+	if errors.Is(err, fs.ErrNotExist) {
 		err = unix.Fchmodat(int(f.Fd()), "", uint32(mode), unix.AT_EMPTY_PATH)
 	}
 	return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/template"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/timespan"
@@ -26,9 +28,12 @@ const MaxConfig = 1 << 20
 
 // Config is the configuration of an agent. It refers to secrets but contains none.
 type Config struct {
-	Execution string            `yaml:"execution"` // names the agent in the audit log; default "agent"
-	Pipeline  bool              `yaml:"pipeline"`  // all variables of the pipeline that this identity runs
-	Variables map[string]string `yaml:"variables"` // name → reference or encrypted variable
+	Execution string `yaml:"execution"` // names the agent in the audit log; default "agent"
+	// Pipeline makes the agent fetch all variables of the pipeline that is assigned to the agent's
+	// identity.
+	Pipeline bool `yaml:"pipeline"`
+	// maps a variable name to a secret reference or an encrypted variable
+	Variables map[string]string `yaml:"variables"`
 	Files     []FileConfig      `yaml:"files"`
 	Command   *CommandConfig    `yaml:"command"`
 	Socket    *SocketConfig     `yaml:"socket"`
@@ -40,37 +45,39 @@ type Config struct {
 
 // FileConfig is a file that the agent keeps up to date.
 type FileConfig struct {
-	Path         string        `yaml:"path"`
-	Template     string        `yaml:"template"`
-	TemplateFile string        `yaml:"template_file"` // instead of template
-	Mode         string        `yaml:"mode"`          // octal; default 0400
-	Owner        string        `yaml:"owner"`         // name or number; default: the agent's
+	Path     string `yaml:"path"`
+	Template string `yaml:"template"`
+	// TemplateFile is the path of a file that holds the template. It is an alternative to Template.
+	TemplateFile string        `yaml:"template_file"`
+	Mode         string        `yaml:"mode"`  // octal; default 0400
+	Owner        string        `yaml:"owner"` // user name or ID; default: the agent's user
 	Group        string        `yaml:"group"`
 	Reload       *ReloadConfig `yaml:"reload"`
 
 	mode     os.FileMode
 	uid, gid int // owner of the file; -1 means the agent's own user or group
-	template *Template
+	template *template.Template
 }
 
 // ReloadConfig configures how the program that reads a file is notified of a change.
 type ReloadConfig struct {
-	Signal  string   `yaml:"signal"` // to the process in PIDFile
+	Signal  string   `yaml:"signal"` // signal to send to the process named in PIDFile
 	PIDFile string   `yaml:"pid_file"`
-	Command []string `yaml:"command"` // instead of a signal; runs without a shell
-	Timeout Duration `yaml:"timeout"` // of the command; default 30s
+	Command []string `yaml:"command"` // command to run instead of sending a signal; runs without a shell
+	Timeout Duration `yaml:"timeout"` // timeout of Command; default 30s
 
 	signal syscall.Signal
 }
 
 // CommandConfig is a command that gets the values in its environment.
 type CommandConfig struct {
-	Argv       []string `yaml:"argv"`
-	Variables  []string `yaml:"variables"` // default: all
-	OnChange   string   `yaml:"on_change"` // none, restart, signal:NAME, exec:COMMAND; default none
-	Splay      Duration `yaml:"splay"`     // default 10s
+	Argv      []string `yaml:"argv"`
+	Variables []string `yaml:"variables"` // names of the variables to pass to the command; default: all
+	// action when a value changes: none (default), restart, signal:NAME or exec:COMMAND
+	OnChange   string   `yaml:"on_change"`
+	Splay      Duration `yaml:"splay"` // maximum random delay before reacting to a change; default 10s
 	StopSignal string   `yaml:"stop_signal"`
-	KillAfter  Duration `yaml:"kill_after"` // default 30s
+	KillAfter  Duration `yaml:"kill_after"` // time between StopSignal and SIGKILL; default 30s
 
 	reaction supervise.Reaction
 	stop     syscall.Signal
@@ -82,11 +89,13 @@ type SocketConfig struct {
 	Allow []AllowConfig `yaml:"allow"`
 }
 
-// AllowConfig names the values that the processes of one user can get.
+// AllowConfig lists the values that one local user is allowed to read from the socket.
 type AllowConfig struct {
-	User      string   `yaml:"user"` // name or number
+	User      string   `yaml:"user"` // user name or ID
 	Variables []string `yaml:"variables"`
-	Secrets   []string `yaml:"secrets"` // fetched on demand: "ml/db", all below "ml/", or "*"
+	// Secrets lists the secrets that the user can request on demand. Each entry is a name
+	// ("ml/db"), a prefix ("ml/") or "*".
+	Secrets []string `yaml:"secrets"`
 
 	uid uint32
 }
@@ -94,9 +103,10 @@ type AllowConfig struct {
 // CacheConfig configures the disk cache, which lets the agent start while the cluster is
 // unreachable.
 type CacheConfig struct {
-	File    string   `yaml:"file"`
-	KeyFile string   `yaml:"key_file"` // created if missing
-	MaxAge  Duration `yaml:"max_age"`  // defaults to, and is capped at, the pipeline's offline limit
+	File    string `yaml:"file"`
+	KeyFile string `yaml:"key_file"` // file with the cache's encryption key; created if missing
+	// how long cached values may be used; the default and maximum is the pipeline's offline limit
+	MaxAge Duration `yaml:"max_age"`
 }
 
 // Duration is a duration such as "90s" or "1h".
@@ -123,8 +133,8 @@ func (d Duration) or(otherwise time.Duration) time.Duration {
 	return time.Duration(d)
 }
 
-// ParseConfig reads and checks a configuration. It rejects unknown keys and names their line and
-// column. Relative paths start at dir.
+// ParseConfig parses and validates a configuration. It rejects unknown keys, and reports their line
+// and column. Relative paths are resolved against dir.
 func ParseConfig(data []byte, dir string) (*Config, error) {
 	c := &Config{Execution: "agent"}
 	// Omit the source text from errors: it may contain a secret.
@@ -219,7 +229,7 @@ func (f *FileConfig) check() error {
 		text = string(b)
 	}
 	var err error
-	if f.template, err = ParseTemplate(filepath.Base(f.Path), text); err != nil {
+	if f.template, err = template.Parse(filepath.Base(f.Path), text); err != nil {
 		return err
 	}
 	if f.Mode == "" {
@@ -329,8 +339,9 @@ func (c *Config) OnDemand() (patterns []string) {
 // everyVariable is the wildcard that selects all variables in a list of variable names.
 const everyVariable = "*"
 
-// selects reports whether list includes variable. The wildcard does not match secret references in
-// templates, because they are not configured variables.
+// selects reports whether list names the variable, directly or through the wildcard. The wildcard
+// matches only valid variable names. It does not match the internal variables that hold the secret
+// references of templates (see Config.Job).
 func selects(list []string, variable string) bool {
 	_, err := name.Variable(variable)
 	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)
@@ -391,8 +402,8 @@ func (c *Config) checkNames() error {
 }
 
 // Job returns the values that the agent requests from the cluster. Each secret reference in a
-// template becomes a variable whose name is the reference itself, so it cannot collide with a
-// configured variable.
+// template is requested as a variable that is named after the reference. A reference is not a valid
+// variable name, so it cannot collide with a configured variable.
 func (c *Config) Job() (values.Job, error) {
 	job := values.Job{Execution: c.Execution, Pipeline: c.Pipeline}
 	add := func(variable, text string) error {
@@ -403,7 +414,7 @@ func (c *Config) Job() (values.Job, error) {
 		job.Wants = append(job.Wants, want)
 		return err
 	}
-	for _, key := range sortedKeys(c.Variables) {
+	for _, key := range slices.Sorted(maps.Keys(c.Variables)) {
 		if err := add(key, c.Variables[key]); err != nil {
 			return job, err
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/template"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -86,7 +87,7 @@ command: {argv: [run]}
 }
 
 func TestTemplateFunctions(t *testing.T) {
-	tpl, err := ParseTemplate("x",
+	tpl, err := template.Parse("x",
 		`{{variable "PW" | json}} {{variable "PW" | base64}} {{variable "PW" | shell}} {{variable "PW" | urlquery}}`)
 	if err != nil {
 		t.Fatal(err)
@@ -96,14 +97,14 @@ func TestTemplateFunctions(t *testing.T) {
 		t.Errorf("got %s, %v", got, err)
 	}
 	// The errors of text/template quote the offending value, which must not leak.
-	tpl, err = ParseTemplate("x", `{{index (variable "PW") 100}}{{len 3}}`)
+	tpl, err = template.Parse("x", `{{index (variable "PW") 100}}{{len 3}}`)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := tpl.Render(set(1, "hunter2", "")); err == nil || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("got %v", err)
 	}
-	tpl, err = ParseTemplate("x", `{{variable "NONE"}}`)
+	tpl, err = template.Parse("x", `{{variable "NONE"}}`)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -24,10 +25,14 @@ import (
 // ConnectConfig configures a local listener through which jobs reach an upstream, a server behind
 // the credential proxy.
 type ConnectConfig struct {
-	Upstream string   `yaml:"upstream"` // VAULT/NAME
-	Listen   string   `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
-	Users    []string `yaml:"users"`    // names, numbers, or "*" for all who have the pass; default: the agent's user
-	EnvFile  string   `yaml:"env_file"` // gets the fields of the listener: URL, PASS and so on
+	Upstream string `yaml:"upstream"` // name of the upstream, as VAULT/NAME
+	Listen   string `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
+	// Users lists the local users who are allowed to connect, by name or ID. "*" allows anyone who
+	// has the listener's password. The default is the agent's user.
+	Users []string `yaml:"users"`
+	// EnvFile is a file to which the agent writes the listener's connection details, such as its
+	// URL and password, as shell variables.
+	EnvFile string `yaml:"env_file"`
 
 	upstream name.Upstream
 	tcp      bool
@@ -89,9 +94,9 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 	return uids, err
 }
 
-// listeningSource wraps a source and opens the configured listeners on the first Fetch. Opening
-// them needs the cluster, so deferring it lets the agent start from its cache while the cluster is
-// unreachable.
+// listeningSource wraps a values.Source and opens the credential proxy's listeners on the first
+// Fetch. Opening a listener requires the cluster. If the agent opened them at startup instead, it
+// could not start from its disk cache while the cluster is unreachable.
 type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
@@ -143,11 +148,13 @@ func makeOpenDir(path string) error {
 
 func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
 	uid := c.allowed.user(conn)
-	return uid, uid != nobody
+	return uid, uid != unknownUID
 }
 
-// mode returns the mode of env_file. The agent cannot chown the file to another user, so the file
-// is world-readable if the listener checks the connecting user.
+// mode returns the file mode of EnvFile, which contains the listener's password. The agent cannot
+// chown the file to a job's user, so the file is normally world-readable. That is safe because the
+// listener also checks the connecting user. If Users contains "*", there is no such check, and only
+// the owner and group can read the file.
 func (c *ConnectConfig) mode() os.FileMode {
 	if c.allowed.everybody {
 		return 0o640
@@ -155,8 +162,8 @@ func (c *ConnectConfig) mode() os.FileMode {
 	return 0o644
 }
 
-// earlierPass returns the listener's local password (its pass) that env_file held before the agent
-// restarted. It returns "" if the file has an unexpected owner or mode.
+// earlierPass returns the listener password that env_file held before the agent restarted. It
+// returns "" if the file has an unexpected owner or mode.
 func (c *ConnectConfig) earlierPass() string {
 	f, err := os.OpenFile(c.EnvFile, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if err != nil {
@@ -184,7 +191,7 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 		return err
 	}
 	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
-		for _, field := range sortedKeys(at) {
+		for _, field := range slices.Sorted(maps.Keys(at)) {
 			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field),
 				strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
 				return err

@@ -31,7 +31,8 @@ func TestConnectConfigIsChecked(t *testing.T) {
 	}
 }
 
-// Jobs may be able to write to the directory of a socket or an env_file.
+// Jobs may be able to write to the directory of a socket or an env_file, so the agent must not
+// trust files that it finds there.
 func TestPlantedFilesAreNotTrusted(t *testing.T) {
 	file, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
 	if err := errors.Join(os.WriteFile(file, []byte("PASS='known'\n"), 0o600), os.Chmod(file, 0o644),

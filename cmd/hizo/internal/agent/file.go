@@ -24,10 +24,11 @@ import (
 // file is a file that the agent keeps up to date. One goroutine owns it.
 type file struct {
 	FileConfig
-	environ []string    // environment of the reload command
-	inUse   *values.Set // values that the program reading the file has loaded (written and, if configured, reloaded)
+	environ []string // environment of the reload command
+	// values that were last written to the file and, if Reload is set, successfully reloaded
+	inUse *values.Set
 
-	unresolved bool // whether the content contains an unresolved reference
+	unresolved bool // whether the content contains a secret reference that was not replaced by its value
 }
 
 // update writes the file and triggers a reload if its content has changed. A failed reload is
@@ -43,8 +44,8 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	if err != nil {
 		return false, err
 	}
-	// At startup the agent does not know which values the reading program has loaded, so it
-	// triggers a reload only if the content changes.
+	// Tell the program that reads the file to reload it if the content changed, or if an earlier
+	// reload failed. At startup f.inUse is nil, so only changed content triggers a reload.
 	failedBefore := f.inUse != nil && len(f.usedValues(set).Changed(f.inUse)) > 0
 	if f.Reload != nil && (changed || failedBefore) {
 		if err := f.Reload.run(ctx, f.environ); err != nil {

@@ -21,8 +21,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// site is one test's share of a real cluster: a vault with the secret "db", and a workload that has
-// access to the whole vault.
+// site is the part of a shared cluster that one test uses: a vault with the secret "db", and a
+// workload that has access to the whole vault.
 type site struct {
 	*apitest.Cluster
 	t         *testing.T

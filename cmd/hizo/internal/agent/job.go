@@ -14,7 +14,8 @@ import (
 // usedValues returns the values that are passed to the command.
 func (c *CommandConfig) usedValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
-		// rejects secret references from templates, which are not valid variable names
+		// Skip values that were fetched only for a file template. They are stored under their
+		// secret reference, which is not a valid variable name.
 		_, err := name.Variable(variable)
 		return err == nil && (len(c.Variables) == 0 || selects(c.Variables, variable))
 	})
@@ -32,7 +33,8 @@ type job struct {
 // Update implements supervise.Job. It is a no-op, because the agent writes the files itself.
 func (j *job) Update(*values.Set) error { return nil }
 
-// Live implements supervise.Job.
+// Live implements supervise.Job. It returns false, because the command gets its values in
+// environment variables, which cannot change while it runs.
 func (j *job) Live(string) bool { return false }
 
 // Command implements supervise.Job.
@@ -45,7 +47,7 @@ func (j *job) Command(set *values.Set) (child.Command, error) {
 	})
 	for _, variable := range j.needs {
 		if _, ok := set.Get(variable); !ok && variable != everyVariable {
-			return cmd, fmt.Errorf("there is no value for %s", variable)
+			return cmd, fmt.Errorf("no value for %s", variable)
 		}
 	}
 	for _, v := range set.Values {

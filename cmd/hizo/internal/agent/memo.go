@@ -28,9 +28,9 @@ type entry[V any] struct {
 	err   error
 }
 
-// get returns the cached entry for key, waiting for it if its RPC is in flight. On a cache miss it
-// calls fetch, which returns a response and its TTL. The fetch continues after ctx is done, because
-// other callers may be waiting for it. The error is either the context's or the entry's.
+// get returns the cached entry for key, and waits if the entry's RPC is still in flight. On a cache
+// miss it calls fetch, which returns a response and its TTL. The fetch continues after ctx is done,
+// because other callers may be waiting for it. The returned error comes from ctx or from the fetch.
 func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Duration, error)) (*entry[V], error) {
 	m.mu.Lock()
 	e := m.entries[key]

@@ -15,12 +15,15 @@ import (
 )
 
 const (
-	// maximum number of tracked secrets; with a pipeline's 512 variables, this reaches the
-	// per-consumer limit
+	// maxFollowed is the maximum number of secrets that the agent tracks for client processes. The
+	// cluster limits how many secrets one agent can report as in use. This is what remains of that
+	// limit after a pipeline's maximum of 512 variables.
 	maxFollowed = 64
-	// how long an unused secret stays tracked, so that short-lived workers cause no audit records
-	linger       = 5 * time.Minute
-	registerWait = 5 * time.Second // how long the first request for a secret waits for the consumer registration
+	// linger is how long a secret stays tracked after its last use. Without this delay, each
+	// short-lived process would start tracking the secret again, which writes audit records.
+	linger = 5 * time.Minute
+	// how long a secret's first request waits for the cluster to record that this host uses it
+	registerWait = 5 * time.Second
 	noteAfter    = 2 * time.Second // how long an old version may be in use before the processes using it are reported
 	noteEvery    = 10 * time.Second
 )
@@ -31,11 +34,12 @@ type processes struct {
 	secrets *secrets
 	changed chan struct{} // wakes reportVersions
 
-	mu           sync.Mutex
-	all          map[processID]*process
-	followed     map[name.Resource]*followed
-	known        map[string]uint32 // secret versions that the cluster last acknowledged
-	acknowledged chan struct{}     // closed when the known field changes
+	mu       sync.Mutex
+	all      map[processID]*process
+	followed map[name.Resource]*followed
+	// version of each secret that the cluster has last recorded as in use on this host
+	known        map[string]uint32
+	acknowledged chan struct{} // closed when the `known` map changes
 }
 
 // processID identifies a client process. It includes the user ID, so that one user cannot act for
@@ -63,11 +67,11 @@ type hold struct {
 
 // followed is the state of a tracked secret: one that a process uses or recently used.
 type followed struct {
-	current uint32
-	since   time.Time // when the current version last changed
-	refusal error     // permanent error of the last fetch, if any
-	held    time.Time // when a process was last seen to use the secret
-	stop    context.CancelFunc
+	current   uint32
+	since     time.Time // when the current version last changed
+	rejection error     // permanent error of the last fetch, if any
+	held      time.Time // last time that a process was using the secret
+	stop      context.CancelFunc
 }
 
 var (
@@ -91,8 +95,9 @@ func wake(c chan struct{}) {
 	}
 }
 
-// register adds a process and returns a function that removes it. The process inherits the version
-// holds of an earlier stream with the same ID.
+// register adds a process and returns a function that removes it. If a process reconnects with the
+// same ID, its earlier stream is closed, and the record of the secret versions that it uses is
+// kept.
 func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -120,16 +125,16 @@ func (ps *processes) current(p *process) map[string]uint32 {
 	versions := map[string]uint32{}
 	for secret := range p.holds {
 		versions[secret.String()] = 0
-		if f := ps.followed[secret]; f != nil && f.refusal == nil {
+		if f := ps.followed[secret]; f != nil && f.rejection == nil {
 			versions[secret.String()] = f.current
 		}
 	}
 	return versions
 }
 
-// use records that a process uses a secret, and returns the secret's current value. If h names no
-// version, the process keeps its existing hold; without an existing hold, it starts to hold the
-// returned version.
+// use records that a process uses a secret, and returns the secret's current value. The h argument
+// names the oldest version that the process still uses. If h has no version, the version recorded
+// earlier is kept, or the returned version is recorded if there is none.
 func (ps *processes) use(
 	ctx context.Context, id processID, secret name.Resource, h hold,
 ) (*hizov1.RevealResponse, error) {
@@ -139,7 +144,9 @@ func (ps *processes) use(
 			return nil, err
 		}
 		ps.mu.Lock()
-		if e.valid.Err() != nil { // the entry is stale, so its version may already have been reported as unused
+		// The entry was invalidated in the meantime, so fetch the secret again. The agent may
+		// already have told the cluster that the entry's version is no longer in use.
+		if e.valid.Err() != nil {
 			ps.mu.Unlock()
 			continue
 		}
@@ -158,7 +165,8 @@ func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint
 	switch {
 	case p == nil:
 		return errNoProcess
-	case h.Version > current: // an unknown version would make the cluster reject the host's whole report
+	// the cluster would reject this host's whole usage report if it named a nonexistent version
+	case h.Version > current:
 		return invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
 	case ps.followed[secret] == nil:
 		if len(ps.followed) == maxFollowed {
@@ -192,16 +200,16 @@ func (ps *processes) releaseHold(id processID, secret name.Resource) error {
 	return nil
 }
 
-// follow fetches a secret whenever it may have changed, and notifies the processes that hold it.
+// follow fetches a secret whenever it may have changed, and notifies the processes that use it.
 func (ps *processes) follow(ctx context.Context, secret name.Resource, f *followed) {
 	for {
 		e, err := ps.secrets.get(ctx, name.Reference{Resource: secret}, true)
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil || refused(err) {
+		if err == nil || rejected(err) {
 			ps.mu.Lock()
-			if f.refusal = err; err == nil && f.current != e.value.GetVersion() {
+			if f.rejection = err; err == nil && f.current != e.value.GetVersion() {
 				f.current, f.since = e.value.GetVersion(), time.Now()
 			}
 			for _, p := range ps.all {
@@ -220,7 +228,8 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 	}
 }
 
-// reportVersions reports the oldest versions in use until ctx is done.
+// reportVersions repeatedly passes the oldest version in use of each secret to the `report`
+// callback, until ctx is done.
 func (ps *processes) reportVersions(ctx context.Context, report func(map[string]uint32)) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -265,9 +274,10 @@ func (ps *processes) oldest() map[string]uint32 {
 		case now.Sub(f.held) > linger:
 			f.stop()
 			delete(ps.followed, secret)
-		case client.IsReason(f.refusal, hizov1.ReasonPermissionDenied), client.IsReason(f.refusal,
+		case client.IsReason(f.rejection, hizov1.ReasonPermissionDenied), client.IsReason(f.rejection,
 			hizov1.ReasonNotFound):
-			// Omit this secret, or the cluster would reject the whole report.
+			// Access to the secret is denied, or the secret no longer exists. Leave it out, because
+			// the cluster would reject the whole list of versions otherwise.
 		default:
 			versions[secret.String()] = version
 		}

@@ -18,15 +18,16 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// ConsumerID returns a new consumer ID for an agent. It starts with the host name.
+// ConsumerID returns a new ID under which an agent registers with the cluster as a consumer of
+// secrets. The ID starts with the host name.
 func ConsumerID() string {
 	host, _ := os.Hostname()
 	host = regexp.MustCompile(`^[\w.-]{0,64}`).FindString(host)
 	return cmp.Or(host, "agent") + "-" + strings.ToLower(rand.Text()[:10])
 }
 
-// sendNotes reports to the leader which processes still use old versions, until ctx is done. It
-// repeats the report periodically, so that a new leader also receives it.
+// sendNotes tells the cluster leader which processes still use old secret versions. It repeats the
+// report periodically until ctx is done, so that a new leader also receives it.
 func (ps *processes) sendNotes(ctx context.Context, consumer string) {
 	var last *hizov1.AckConsumerRequest
 	var sent time.Time
@@ -39,8 +40,8 @@ func (ps *processes) sendNotes(ctx context.Context, consumer string) {
 	}
 }
 
-// notes returns, for each old version that was reported as in use, a description of the processes
-// that use it.
+// notes describes which processes still use an old version of a secret. It returns one entry for
+// each old version that the agent has reported to the cluster as in use.
 func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

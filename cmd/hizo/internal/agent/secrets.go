@@ -17,24 +17,27 @@ import (
 
 // TTLs of cached responses.
 const (
-	// TTL while the watch runs; changes invalidate entries earlier, but time-based policies do not
+	// keepWatched is the TTL while the agent receives change events from the cluster. An event
+	// invalidates the affected entries at once. A TTL is still needed, because a time-based policy
+	// can withdraw access without any event.
 	keepWatched   = 15 * time.Minute
 	keepUnwatched = 10 * time.Second
 	keepAtLeast   = time.Second // TTL of errors, and minimum interval between forced refreshes
 )
 
-// secrets fetches secrets on demand and caches them in memory. A single watch, opened at startup,
-// reports changes to the secrets and to the agent's permissions, so only the first request for a
-// secret reaches the cluster.
+// secrets fetches secrets on demand and caches them in memory, so only the first request for a
+// secret reaches the cluster. A single watch, opened at startup, invalidates cache entries when a
+// secret or the agent's permissions change.
 type secrets struct {
 	baseCtx   context.Context
 	cluster   *client.Client
 	execution string
 
-	tried   chan struct{} // closed when the first watch has started or failed
+	// closed once the first attempt to watch the cluster for changes has succeeded or failed
+	tried   chan struct{}
 	watched atomic.Bool
 
-	// cached responses, keyed by secret and version (never by field)
+	// values caches whole secrets by name and version. The Field of a key is always empty.
 	values memo[name.Reference, *hizov1.RevealResponse]
 	names  memo[struct{}, []listed]
 	keys   memo[name.Resource, awsCredentials]
@@ -46,7 +49,8 @@ type listed struct {
 	Version uint32 `json:"version"`
 }
 
-// watchSecrets starts the watch and returns a cache that works until ctx is done.
+// watchSecrets starts watching the cluster for changes, and returns a cache of secrets that works
+// until ctx is done.
 func watchSecrets(ctx context.Context, cluster *client.Client, execution string, log *slog.Logger) *secrets {
 	s := &secrets{baseCtx: ctx, cluster: cluster, execution: execution, tried: make(chan struct{})}
 	go s.watch(log)
@@ -108,7 +112,7 @@ func (s *secrets) changed(c client.Change) {
 // cacheTTL returns how long a response may be cached.
 func (s *secrets) cacheTTL(err error) time.Duration {
 	switch {
-	case err != nil && !refused(err):
+	case err != nil && !rejected(err):
 		return keepAtLeast
 	case s.watched.Load():
 		return keepWatched
@@ -116,13 +120,13 @@ func (s *secrets) cacheTTL(err error) time.Duration {
 	return keepUnwatched
 }
 
-// refused reports whether err is permanent, so that a retry would fail in the same way.
-func refused(err error) bool {
+// rejected reports whether err is permanent, so that a retry would fail in the same way.
+func rejected(err error) bool {
 	return statusOf(err) == http.StatusForbidden || statusOf(err) == http.StatusNotFound
 }
 
-// get returns the fields of a secret that the agent is allowed to read. The followed argument says
-// whether this host reports the version that it uses to the cluster.
+// get returns those fields of a secret that the agent is allowed to read. The `followed` argument
+// must be true if the agent will report to the cluster which version of this secret it uses.
 func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*entry[*hizov1.RevealResponse], error) {
 	<-s.tried
 	return s.values.get(ctx, ref, func() (*hizov1.RevealResponse, time.Duration, error) {
@@ -133,8 +137,8 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 	})
 }
 
-// refresh ensures that the next get returns a response newer than this call. Refreshes of one
-// secret are limited to one per second across all processes.
+// refresh ensures that the next call of get returns a response that was fetched after refresh was
+// called. Each secret is refreshed at most once per second, however many processes ask.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
 	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) &&
@@ -143,7 +147,7 @@ func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool
 	}
 }
 
-// list returns the secrets that the agent's identity is allowed to inject.
+// list returns the secrets on which the agent's identity has the "inject" permission.
 func (s *secrets) list(ctx context.Context) (*entry[[]listed], error) {
 	<-s.tried
 	return s.names.get(ctx, struct{}{}, func() (all []listed, _ time.Duration, _ error) {

@@ -109,8 +109,8 @@ func (h *host) fork(n int, mode string) (end func()) {
 	testenv.Programs(h.t, "perl")
 	cmd := exec.Command("perl", "testdata/clients.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
-	// Linux shares CPU time by session, so a separate session keeps the clients from starving the
-	// cluster
+	// Start the clients in their own session. Linux divides CPU time among sessions, so the clients
+	// then cannot starve the cluster.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	in, err := cmd.StdinPipe()
 	h.must(nil, err)
@@ -146,7 +146,9 @@ func testFleet(s *site) {
 	var hosts []*host
 	var cluster *client.Client
 	for i := range *fleetSize {
-		if i%10 == 0 { // all hosts share the file descriptors of one process
+		// ten hosts share one client, because all hosts count against the file descriptor limit of
+		// the test process
+		if i%10 == 0 {
 			cluster = s.As(&hizov1.LoginResponse{Token: s.workload.Token}).Client
 		}
 		hosts = append(hosts, s.host(cluster, ""))

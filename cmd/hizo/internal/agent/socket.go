@@ -42,8 +42,10 @@ const (
 	headerTimeout = 10 * time.Second
 	writeTimeout  = 10 * time.Second // disconnects a client that does not read its response
 	maxBody       = 64 << 10
-	maxOfUser     = 32       // connection limit per allowed user, and for all other users combined
-	maxOnDemand   = 32 << 10 // connection limit of a user with on-demand secrets, whose processes need two each
+	maxOfUser     = 32 // connection limit for each allowed user; all other users share one such limit
+	// maxOnDemand is the connection limit for a user who can request secrets on demand. Each of
+	// that user's processes needs two connections.
+	maxOnDemand = 32 << 10
 )
 
 // socket is the listening socket and the values that it serves.
@@ -87,15 +89,14 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 	return s, nil
 }
 
-// user returns the user ID of the connection's peer, or the constant nobody if that user is not
-// allowed.
+// user returns the user ID of the connection's peer, or unknownUID if that user is not allowed.
 func (s *SocketConfig) user(conn net.Conn) uint32 {
 	if uid, err := sockpeer.UID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool {
 		return a.uid == uid
 	}) {
 		return uid
 	}
-	return nobody
+	return unknownUID
 }
 
 // connections returns the maximum number of open connections for a user.
@@ -122,8 +123,8 @@ func openSocket(path string, otherUsers bool) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("socket: %w", err)
 	}
-	// Other allowed users must be able to connect. Access is decided by their user ID, not by the
-	// file mode.
+	// If other users are allowed, let everyone connect to the socket. The agent then controls
+	// access by checking the peer's user ID.
 	mode := os.FileMode(0o600)
 	if otherUsers {
 		mode = 0o666
@@ -147,7 +148,7 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 			writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
-			if c, ok := conn.(*peerConn); ok && c.uid != nobody {
+			if c, ok := conn.(*peerConn); ok && c.uid != unknownUID {
 				return context.WithValue(ctx, peerKey{}, c)
 			}
 			return ctx // a peer whose user is unknown gets no access
@@ -212,7 +213,7 @@ func reply(w http.ResponseWriter, code int, a any) {
 	_ = json.NewEncoder(w).Encode(a) // encoding fails only if the client has disconnected
 }
 
-func refuse(w http.ResponseWriter, reason, text string) {
+func reject(w http.ResponseWriter, reason, text string) {
 	fail(w, &client.Error{Reason: reason, Message: text})
 }
 
@@ -236,14 +237,14 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	variable := r.PathValue("name")
 	if !selects(s.allowed(r), variable) {
-		refuse(w, hizov1.ReasonNotFound, "there is no such value for this user")
+		reject(w, hizov1.ReasonNotFound, "value not found for this user")
 		return
 	}
 	if text := r.URL.Query().Get("after"); text != "" {
 		after, err := strconv.ParseUint(text, 10, 64)
 		wait, err2 := timespan.Parse(r.URL.Query().Get("wait"))
 		if err != nil || err2 != nil || wait < 0 || wait > maxWait {
-			refuse(w, hizov1.ReasonInvalid, "after must be a generation, and wait a time up to 5m: ?after=3&wait=60s")
+			reject(w, hizov1.ReasonInvalid, "after must be a generation, and wait a time up to 5m: ?after=3&wait=60s")
 			return
 		}
 		s.await(r.Context(), after, wait)
@@ -252,13 +253,13 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	set, generation, until := s.set, s.generation, s.until
 	s.mu.Unlock()
 	if set == nil || !until.IsZero() && time.Now().After(until) {
-		refuse(w, client.ReasonUnreachable,
+		reject(w, client.ReasonUnreachable,
 			"the cluster has been unreachable for too long, and the values have expired: try again later")
 		return
 	}
 	v, ok := set.Get(variable)
 	if !ok {
-		refuse(w, hizov1.ReasonNotFound, "there is no such value for this user")
+		reject(w, hizov1.ReasonNotFound, "value not found for this user")
 		return
 	}
 	e := encode(v.Bytes.Reveal())
@@ -349,9 +350,9 @@ func (b *limitListener) release(uid uint32) {
 	b.mu.Unlock()
 }
 
-// nobody is the user ID that stands for all unknown or disallowed users. No real user has this ID,
+// unknownUID stands for all unknown or disallowed users. No real user has this ID,
 // because setuid(2) interprets it as "no change".
-const nobody = math.MaxUint32
+const unknownUID = math.MaxUint32
 
 // peerConn is a connection that releases its slot in the listener when it is closed.
 type peerConn struct {

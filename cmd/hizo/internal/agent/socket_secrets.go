@@ -133,7 +133,9 @@ func (s *socket) fetch(ctx context.Context, ref name.Reference, id processID) (*
 // stream sends a client process the current versions of the secrets that it uses. When the stream
 // closes, the process no longer counts as using them.
 func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
-	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 { // with an unread body, the server would not notice a disconnect
+	// Reject a request that has a body, because net/http does not detect a client's disconnect
+	// while the body is unread.
+	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 {
 		return invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)
 	}
 	ctx, end := context.WithCancel(r.Context())
@@ -209,7 +211,7 @@ func fail(w http.ResponseWriter, err error) {
 	reply(w, statusOf(err), map[string]string{"error": err.Error(), "reason": reason})
 }
 
-// statusOf returns the HTTP status for an error. After 503, a later request may succeed.
+// statusOf returns the HTTP status for an error. It returns 503 if a retry may succeed.
 func statusOf(err error) int {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {

@@ -43,17 +43,18 @@ func lookupUsers(names []string, tcp bool) (u localUsers, err error) {
 	return u, nil
 }
 
-// user returns the user ID of the connection's peer, or the constant nobody if that user is not
-// allowed.
+// user returns the user ID of the connection's peer, or unknownUID if that user is not allowed.
 func (u localUsers) user(conn net.Conn) uint32 {
 	uid, err := sockpeer.UID(conn)
 	if err == nil && slices.Contains(u.uids, uid) {
 		return uid
 	}
-	if u.everybody || runtime.GOOS != "linux" { // on other systems, lookupUsers allows only a socket with mode 0600
+	// On systems other than Linux, the peer's user ID is not checked. The socket's mode 0600 keeps
+	// other users out instead (see lookupUsers).
+	if u.everybody || runtime.GOOS != "linux" {
 		return uint32(os.Getuid())
 	}
-	return nobody
+	return unknownUID
 }
 
 func checkLoopback(listen string) error {

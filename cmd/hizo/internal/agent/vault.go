@@ -19,9 +19,9 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// vaultAPI serves the read endpoints of Vault's HTTP API. It caches nothing: each read is an
-// injection, so it is audited, and a revocation applies from the next read. It discards all request
-// bodies, so a client's login credentials are never forwarded.
+// vaultAPI serves the read endpoints of HashiCorp Vault's HTTP API. It caches nothing and fetches
+// every secret from the cluster, so each read is audited and a revocation takes effect on the next
+// read. It discards all request bodies, so a client's login credentials are never forwarded.
 type vaultAPI struct {
 	*VaultConfig
 	secrets   hizov1.SecretServiceClient
@@ -58,8 +58,8 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // maxDropped is the maximum number of body bytes that are read and discarded.
 const maxDropped = 32 << 20
 
-// dropBody reads and discards the body, because many clients send all of it before they read the
-// response. The server's read timeout limits the wait.
+// dropBody reads and discards the request body, because many clients do not read the response until
+// they have sent the whole body. The server's read timeout limits the wait.
 func dropBody(r *http.Request) error {
 	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
 	switch {
@@ -79,7 +79,8 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 		Expires: now.Add(time.Hour).Unix(),
 	}
 	segments := strings.Split(req.Path, "/")
-	// A Hizo vault can be named "auth", so a write to that vault must not be mistaken for a login.
+	// Login paths begin with "auth/", but so do the paths of a Hizo vault named "auth". Treat a
+	// POST as a login only if it is not a KV request.
 	vault, kind, path, notKV := req.KV()
 	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
 		return token.Auth(now), nil
@@ -101,7 +102,9 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 		if _, err := name.Vault(mount); err != nil {
 			return nil, wire.Denied(err.Error())
 		}
-		return &wire.Response{Data: wire.Mount(mount)}, nil // the read that follows is authorized separately
+		// Mount information needs no permission check. Permissions are checked when the client goes
+		// on to read a secret.
+		return &wire.Response{Data: wire.Mount(mount)}, nil
 	case notKV != nil:
 		return nil, notKV
 	}
@@ -132,7 +135,7 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 		Execution: v.execution, Secret: secret, Version: number,
 	})
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
-		// if the metadata is unavailable, the response is a plain 404
+		// Ignore the error. Without the version metadata, the client gets a plain 404.
 		known, _ := v.describe(ctx, secret.Vault, secret.Path)
 		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
 			return gone, nil
@@ -158,8 +161,8 @@ func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.In
 	return got.GetWhole(), err
 }
 
-// list returns the pipeline's secrets in a vault. If the pipeline has no secrets in that vault, the
-// agent's identity needs the list permission.
+// list lists a folder of a vault. If the agent's pipeline has secrets in that vault, only those are
+// listed. Otherwise it uses the List RPC, for which the agent's identity needs the list permission.
 func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {

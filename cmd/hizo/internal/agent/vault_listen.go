@@ -19,10 +19,11 @@ import (
 type VaultConfig struct {
 	Socket  string   `yaml:"socket"`  // path of a Unix socket
 	Listen  string   `yaml:"listen"`  // a loopback address with its port
-	Users   []string `yaml:"users"`   // names, numbers, or "*" for all; default: the agent's user
-	Refresh Duration `yaml:"refresh"` // how often clients are told to read again; default 1m
-	// RequireHeader requires the X-Vault-Request header on Listen; default true. This blocks
-	// server-side request forgery, which cannot set the header.
+	Users   []string `yaml:"users"`   // user names or IDs, or "*" for all users; default: the agent's user
+	Refresh Duration `yaml:"refresh"` // interval at which clients are told to reread a secret; default 1m
+	// RequireHeader makes the X-Vault-Request header mandatory for requests to the Listen address.
+	// The default is true. This blocks server-side request forgery (SSRF), because such an attacker
+	// cannot set the header.
 	RequireHeader *bool `yaml:"require_request_header"`
 	// DeniedAsMissing returns 404 instead of 403 for denied reads, for clients that probe several
 	// paths.
@@ -31,7 +32,8 @@ type VaultConfig struct {
 	allowed localUsers
 }
 
-// maxVaultOfUser is the connection limit per allowed user, and for all other users combined.
+// maxVaultOfUser is the connection limit for each allowed user. All other users share one such
+// limit.
 const maxVaultOfUser = 256
 
 func (c *VaultConfig) check() (err error) {
@@ -71,8 +73,8 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 	return server, err
 }
 
-// admit rejects requests from users who are not allowed, and requests that an allowed user's
-// browser or web server makes on behalf of a third party.
+// admit rejects requests from users who are not allowed. It also rejects requests that an attacker
+// could have sent through an allowed user's browser or web server.
 func (c *VaultConfig) admit(r *http.Request) error {
 	if peerOf(r) == nil {
 		return wire.Denied("this user of the machine is not in vault_api.users of the agent")
@@ -80,8 +82,8 @@ func (c *VaultConfig) admit(r *http.Request) error {
 	if _, unix := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr); unix {
 		return nil
 	}
-	// A web page can point its own name at 127.0.0.1 (DNS rebinding), and then set any header but
-	// Host.
+	// Check the Host header to block DNS rebinding. A malicious website can point its own domain at
+	// 127.0.0.1 and set any other header, but Host still names that domain.
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if addr, _ := netip.ParseAddr(host); !addr.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return wire.Denied("name the agent by its loopback address or as localhost")

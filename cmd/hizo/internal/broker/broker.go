@@ -25,10 +25,11 @@ import (
 // Config configures a Broker.
 type Config struct {
 	Cluster   *client.Client
-	Execution string // name of the run in the audit log; the broker adds its own ID
-	// Drain is the delay after a rotation before sessions that use the old credential are closed.
-	// Each session is closed once it is idle. If Drain is 0, the delay is one minute for servers
-	// that would disconnect such sessions anyway; on other servers the sessions stay open.
+	Execution string // name of the job in the audit log; the broker appends its own ID
+	// Drain is how long after a rotation the broker starts to close sessions that use the old
+	// credential. Each such session is closed once it is idle. If Drain is 0, these sessions
+	// normally stay open. However, if the upstream server would disconnect them anyway, the broker
+	// starts to close them after one minute.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller
 	// removes the directory.
@@ -39,29 +40,32 @@ type Config struct {
 }
 
 const (
-	refuseAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
-	// open sessions are closed this long after the last confirmation, or after their upstream
-	// changes
+	rejectAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
+	// closeAfter is how long open sessions survive after the cluster last confirmed that access to
+	// their upstream is still granted. The same limit applies after the upstream is reconfigured.
 	closeAfter   = 10 * time.Minute
 	defaultDrain = time.Minute
 	maxOfUser    = 4096 // connection limit per user and listener
 
-	// The retry delay doubles after each failure, because every denied attempt is audited.
+	// The retry delay doubles from retryFirst up to retryMax. Every denied attempt writes an audit
+	// record, so fast retries would flood the audit log.
 	retryFirst = 250 * time.Millisecond
 	retryMax   = time.Minute
 )
 
-// Broker serves the upstreams of one run or agent. It is safe for concurrent use.
+// Broker proxies connections to upstream servers for one `hizo run` command or one agent. It is
+// safe for concurrent use.
 type Broker struct {
 	cfg Config
 	id  string
 
-	baseCtx context.Context // context of listeners, connections and credentials
+	baseCtx context.Context // parent context of all listeners, connections and credential fetches
 	end     context.CancelFunc
 	working sync.WaitGroup
 
-	// records is the context of the connection counters and the consumer registration, which must
-	// outlive the last connection.
+	// records is the context for reporting connection counts and secret versions to the cluster. It
+	// is separate from baseCtx, because reporting must continue until the last connection has
+	// closed.
 	records    context.Context
 	endRecords context.CancelFunc
 	recording  sync.WaitGroup
@@ -90,7 +94,7 @@ func New(cfg Config) *Broker {
 	return b
 }
 
-// Active reports whether the broker has an upstream.
+// Active reports whether the broker serves at least one upstream server.
 func (b *Broker) Active() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -115,7 +119,8 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	b.mu.Unlock()
 	if b.consumer == nil {
 		b.consumer = b.cfg.Cluster.Consumer(client.ConsumerConfig{ID: "broker-" + b.id})
-		b.recording.Go(func() { _ = b.consumer.Run(b.records) }) // Run returns only the cause of the cancellation
+		// Run fails only because its context was canceled
+		b.recording.Go(func() { _ = b.consumer.Run(b.records) })
 		b.working.Go(func() { b.onSignal(b.changed, "cannot report the versions in use to the cluster", b.report) })
 	}
 	b.working.Go(u.watch)
@@ -125,7 +130,7 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 			b.cfg.Note("hizo: %v", err)
 		}
 	})
-	signal(b.changed) // retry in the background if the report below fails
+	signal(b.changed) // makes a background goroutine retry the report if the call below fails
 	return u, b.report(ctx)
 }
 
@@ -137,8 +142,9 @@ func (b *Broker) report(ctx context.Context) error {
 	b.mu.Lock()
 	for _, u := range b.upstreams {
 		for c := range u.credentials {
-			// The cluster rejects the whole report if it includes a secret that is no longer
-			// granted.
+			// Report only versions of the secret that the upstream is currently configured with. If
+			// the upstream used a different secret earlier, the broker may have lost access to that
+			// secret. Naming it would make the cluster reject the whole report.
 			if u.current != nil && c.Secret == u.current.Secret && c.Secret != "" {
 				versions[c.Secret] = min(cmp.Or(versions[c.Secret], c.Version), c.Version)
 			}
@@ -148,8 +154,8 @@ func (b *Broker) report(ctx context.Context) error {
 	return b.consumer.Use(ctx, versions)
 }
 
-// onSignal calls the given function after each receive from signals, and retries the call until it
-// succeeds.
+// onSignal calls the `do` function after each receive from the `signals` channel, and retries the
+// call until it succeeds.
 func (b *Broker) onSignal(signals <-chan struct{}, failure string, do func(context.Context) error) {
 	for {
 		select {

@@ -34,7 +34,7 @@ func TestBroker(t *testing.T) {
 	var all sync.WaitGroup // the subtests mostly wait, so they all run concurrently
 	var staging sync.Mutex
 	for n, test := range map[string]func(*stage){
-		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "refused": testRefused,
+		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "rejected": testRejected,
 		"withdrawn": testWithdrawn,
 		"tokens":    testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved,
 		"narrowed": testNarrowed, "ports": testPorts,
@@ -53,7 +53,8 @@ func TestBroker(t *testing.T) {
 	t.Run("silence", func(t *testing.T) { testSilence(newStage(t, c, pg, "silence")) })
 }
 
-// The old version is in use until its last connection has closed.
+// The broker reports the old version of a secret as in use until the last connection with that
+// version has closed.
 func testVersions(s *stage) {
 	first, second := must(s.connect()), must(s.connect())
 	s.equal(s.inUse(), "[1]")
@@ -96,17 +97,17 @@ func testFresh(s *stage) {
 	defer resume()
 	tried := make(chan error)
 	go func() { tried <- s.try() }()
-	s.c.Await("a refused login", func() bool { return strings.Contains(s.pg.Log(s), `failed for user "fresh"`) })
+	s.c.Await("a rejected login", func() bool { return strings.Contains(s.pg.Log(s), `failed for user "fresh"`) })
 	s.store("password-2")
 	resume()
 	s.equal(<-tried, nil)
 }
 
-func testRefused(s *stage) {
+func testRejected(s *stage) {
 	s.alter("changed")
 	s.equal(s.try() != nil, true)
 	s.equal(s.Close(s.Context()), nil)
-	s.has(s.records(), "connections so far 1, logins that the server refused 1")
+	s.has(s.records(), "connections so far 1, logins that the server rejected 1")
 	// a job's failed logins must not make the cluster release the credential again
 	s.equal(strings.Count(s.records(), "through"), 1)
 }
@@ -179,7 +180,8 @@ func testLeased(s *stage) {
 		})
 	}
 	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
-	awaitGone(first, second) // the first user must be dropped too, because the job knows its password
+	// the first database user must be dropped too, because the job knows its password
+	awaitGone(first, second)
 	s.grant()
 	s.awaitState(func(u *upstream) bool { return u.current != nil })
 	third := user()
@@ -246,7 +248,7 @@ func testPorts(s *stage) {
 	_, err := connect(port, pass)
 	s.equal(err != nil, true)
 	open.Close(s.Context())
-	s.c.Await("a free slot, and a refusal of the real password", func() bool {
+	s.c.Await("a free slot, and a rejection of the real password", func() bool {
 		_, err := connect(port, "password-1")
 		return strings.Contains(fmt.Sprint(err), "SQLSTATE 28")
 	})

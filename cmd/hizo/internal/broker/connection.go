@@ -11,11 +11,11 @@ import (
 
 const (
 	// confirmationTimeout limits how long a session waits for the cluster to confirm access to the
-	// upstream. It is long enough for a leader election and two confirmations.
+	// upstream. It is long enough for a leader election and two confirmation requests.
 	confirmationTimeout = 8 * time.Second
-	// leaseReplaceInterval is the minimum interval between replacements of a lease that the
-	// upstream server rejected. The limit is needed because a job can make the server reject every
-	// lease.
+	// leaseReplaceInterval limits how often the broker requests a new lease after the upstream
+	// server has rejected the current one. Without the limit, a job that makes the server reject
+	// every lease could trigger unlimited lease requests.
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
 )
@@ -24,7 +24,7 @@ const (
 type connection struct {
 	u     *upstream
 	conn  net.Conn
-	route *route // upstream's route at the time the connection was accepted
+	route *route // the upstream's server settings at the time the connection was accepted
 
 	sessions map[*proxy.Credential]*credential // guarded by Broker.mu
 }
@@ -59,9 +59,10 @@ func (u *upstream) reportFailure(err error) {
 }
 
 // Acquire implements proxy.Source.
-func (c *connection) Acquire(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, error) {
-	session, from, err := c.begin(ctx, refused)
-	if err != nil || refused != nil { // a retry does not count as a new connection
+func (c *connection) Acquire(ctx context.Context, rejected *proxy.Credential) (*proxy.Credential, error) {
+	session, from, err := c.begin(ctx, rejected)
+	// a retry after a rejected credential is not audited as a new connection
+	if err != nil || rejected != nil {
 		return session, err
 	}
 	if err := c.u.handle.Connection(ctx, from.Release); err != nil {
@@ -71,16 +72,16 @@ func (c *connection) Acquire(ctx context.Context, refused *proxy.Credential) (*p
 	return session, nil
 }
 
-// Refused implements proxy.Source.
-func (c *connection) Refused() { c.u.handle.LoginRefused() }
+// Rejected implements proxy.Source.
+func (c *connection) Rejected() { c.u.handle.LoginRejected() }
 
 // begin starts a session with the current credential.
-func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, *credential, error) {
+func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*proxy.Credential, *credential, error) {
 	u := c.u
 	u.b.mu.Lock()
 	defer u.b.mu.Unlock()
-	if refused != nil {
-		u.awaitFresh(ctx, c.sessions[refused])
+	if rejected != nil {
+		u.awaitFresh(ctx, c.sessions[rejected])
 	}
 	u.await(ctx, func() bool { return !u.tokenRejected })
 	from := u.current
@@ -88,7 +89,7 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 	case u.revoked || u.tokenRejected:
 		return nil, nil,
 			fmt.Errorf("the permission to connect to %s was revoked, or the broker's login is no longer valid: ask a SecurityEngineer", u.name)
-	case from == nil || u.sinceConfirmation() >= refuseAfter:
+	case from == nil || u.sinceConfirmation() >= rejectAfter:
 		return nil, nil, fmt.Errorf(
 			"the cluster has not confirmed the permission to connect to %s for too long: try again later", u.name)
 	case from.route != c.route:
@@ -108,28 +109,28 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 	return session, from, nil
 }
 
-// closeIfOutdated closes the read side of an idle keep-alive connection whose route has changed, so
-// that the client reconnects. The rest of a response can still be written. The caller must hold
-// Broker.mu.
+// closeIfOutdated makes the client of an idle keep-alive connection reconnect if the upstream's
+// server settings (its route) have changed. It closes only the read side, so a response in progress
+// can still be completed. The caller must hold Broker.mu.
 func (c *connection) closeIfOutdated() {
 	if half, ok := c.conn.(interface{ CloseRead() error }); ok && c.route != c.u.route && len(c.sessions) == 0 {
 		_ = half.CloseRead() // the connection may already be closed
 	}
 }
 
-// awaitFresh waits until there is a newer credential, or until the cluster confirms that the
-// rejected credential is still current. The wait takes a few seconds. It is needed because, during
-// a rotation, a server that holds only one password switches to the new password shortly before the
-// cluster publishes it. The caller must hold b.mu.
-func (u *upstream) awaitFresh(ctx context.Context, refused *credential) {
+// awaitFresh is called after the upstream server has rejected a credential. It waits up to a few
+// seconds, until there is a newer credential or the cluster confirms that the rejected credential
+// is still current. The wait helps during a rotation, when the server's password can change shortly
+// before the cluster publishes the new password. The caller must hold b.mu.
+func (u *upstream) awaitFresh(ctx context.Context, rejected *credential) {
 	since := time.Now()
-	if refused == u.current && refused.lease != nil && since.Sub(u.leaseTried) >= leaseReplaceInterval {
+	if rejected == u.current && rejected.lease != nil && since.Sub(u.leaseTried) >= leaseReplaceInterval {
 		u.leaseTried = since
-		u.leases.Drop(refused.role, refused.lease)
+		u.leases.Drop(rejected.role, rejected.lease)
 		signal(u.due)
 	}
 	u.await(ctx, func() bool {
-		return u.current == nil || !u.outdated() && (u.current != refused || u.confirmed.After(since))
+		return u.current == nil || !u.outdated() && (u.current != rejected || u.confirmed.After(since))
 	})
 }
 

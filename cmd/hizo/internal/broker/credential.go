@@ -12,15 +12,15 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// credential is one version of an upstream's credential. A session is a database connection or an
-// HTTP request that uses it, including the login.
+// credential is one version of an upstream's credential. Each database connection or HTTP request
+// that uses the credential counts as one session, from the moment its login begins.
 type credential struct {
 	*upstreams.Release
 	route *route
 	role  name.LeaseRole
-	lease *leases.Set // nil if the upstream has no lease role
+	lease *leases.Set // temporary database user; nil if the upstream does not use leases
 
-	// Guarded by Broker.mu.
+	// The following fields are guarded by Broker.mu.
 	sessions int
 	drain    event // fires to close sessions once they are idle
 	end      event // fires to close sessions immediately
@@ -30,7 +30,8 @@ func newCredential(r *upstreams.Release, to *route) *credential {
 	return &credential{Release: r, route: to, drain: newEvent(), end: newEvent()}
 }
 
-// addLease adds the database user of this run's lease to the credential's fields.
+// addLease gets a lease, which provides a temporary database user, and adds that user's name and
+// password to the credential's fields.
 func (c *credential) addLease(ctx context.Context, from *values.Leases) (err error) {
 	if c.role, err = name.ParseLeaseRole(c.LeaseRole); err != nil {
 		return err
@@ -46,10 +47,11 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 	return nil
 }
 
-// replacedBy schedules the closing of c's sessions after next has replaced c. The drain argument is
-// Config.Drain.
+// replacedBy decides when to close the sessions that still use c, now that the credential `next`
+// has replaced c. The `drain` argument is Config.Drain.
 func (c *credential) replacedBy(next *credential, drain time.Duration) {
-	// A changed upstream may be more restrictive, so the old sessions must be closed eventually.
+	// If the upstream was reconfigured, the new settings may be more restrictive. Force the old
+	// sessions to close after closeAfter, even if they never become idle.
 	moved := c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole
 	if moved {
 		c.end.after(closeAfter)

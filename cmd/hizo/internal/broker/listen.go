@@ -26,20 +26,21 @@ type Listener struct {
 	Open func(socket string) (net.Listener, error)
 	// Admit returns the user of a connection, and reports whether that user is allowed.
 	Admit func(net.Conn) (uid uint32, ok bool)
-	// Pass is the local password of an earlier listener on the same port, which running jobs still
-	// use. It is reused if it is well-formed.
+	// Pass is the password that jobs used with an earlier listener on the same port. If it is
+	// well-formed, the new listener reuses it, so that running jobs can still connect.
 	Pass string
 }
 
-// Endpoint holds the connection details of a listener, keyed by reference field, such as
-// name.ConnectURL.
+// Endpoint holds the connection details of a listener, such as its URL and password. The keys are
+// constants such as name.ConnectURL.
 type Endpoint map[string]string
 
-// passLength is the length of a listener's local password (its pass), without the prefix. Clients
-// that check the length of an API key, such as GitHub's, expect 36 characters.
+// passLength is the length of the password that jobs send to a listener, without its prefix. Some
+// clients, such as GitHub's, check the length of an API key and expect 36 characters.
 const passLength = 36
 
-// Listen serves an upstream until Close. Resolve then returns this listener's endpoint.
+// Listen opens a listener for an upstream server and serves it until Close is called. Later calls
+// of Resolve return the connection details of this listener.
 func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpoint, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -67,7 +68,8 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 			ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
 			at, err = u.listen(Listener{Open: b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
 		}
-		if at == nil && ref.Field != name.ConnectSocket { // without a socket directory, a URL falls back to TCP
+		// fall back to TCP if no Unix socket was opened, unless the caller asked for a socket
+		if at == nil && ref.Field != name.ConnectSocket {
 			at, err = u.listen(Listener{Open: freePort, Admit: ownUser(sockpeer.KnowsLoopback())})
 		}
 		text = at[ref.Field]
@@ -89,9 +91,9 @@ func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	return net.Listen("unix", filepath.Join(dir, socket))
 }
 
-// ownUser returns an Admit function that allows only the user of this process. Where the kernel
-// cannot identify the peer, the local password or the private socket directory keeps other users
-// out.
+// ownUser returns an Admit function that allows only the user of this process. The `named` argument
+// says whether the kernel can identify the peer's user. If it cannot, every connection is admitted,
+// and the listener's password or the private socket directory keeps other users out.
 func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	return func(conn net.Conn) (uint32, bool) {
 		uid, err := sockpeer.UID(conn)
@@ -126,7 +128,9 @@ func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
 		u.tcp = at
 	} else {
 		at = Endpoint{name.ConnectSocket: address}
-		if dir := filepath.Dir(address); local.Socket != "" { // clients append the socket's file name to the directory themselves
+		// clients of this protocol expect the socket's directory, and append the file name
+		// themselves
+		if dir := filepath.Dir(address); local.Socket != "" {
 			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(proxy.Endpoint{Dir: dir})}
 		}
 		u.unix = at

@@ -23,27 +23,31 @@ type upstream struct {
 	handle *upstreams.Handle
 	due    chan struct{} // signaled when the credential may be outdated
 
-	// Endpoints of the listeners, or nil if not opened yet. Guarded by b.opening.
+	// unix and tcp are the connection details of the two listeners. Each is nil until its listener
+	// is opened. Both are guarded by b.opening.
 	unix, tcp Endpoint
 
-	// Guarded by b.mu.
-	leases            *values.Leases // replaced only by the load method
-	route             *route
-	current           *credential          // current credential; nil once the upstream is stopped
-	credentials       map[*credential]bool // current credential, and older credentials that still have sessions
-	connections       map[*connection]bool
-	latest            upstreams.State // last state reported by the cluster
-	confirmed         time.Time       // start time of the last RPC that confirmed access and the credential
-	cutoff            *time.Timer     // closes all sessions unless the cluster confirms access again
-	tokenRejected     bool            // whether the cluster rejected a token that may just have been replaced
-	revoked           bool
-	stateChanged      chan struct{} // closed and replaced when one of the fields above changes
-	leaseTried        time.Time     // when a lease that the server rejected was last replaced
+	// The following fields are guarded by b.mu.
+	leases      *values.Leases // replaced only by the load method
+	route       *route
+	current     *credential          // current credential; nil once the upstream is stopped
+	credentials map[*credential]bool // current credential, and older credentials that still have sessions
+	connections map[*connection]bool
+	latest      upstreams.State // last state reported by the cluster
+	confirmed   time.Time       // start time of the last RPC that confirmed access and the credential
+	cutoff      *time.Timer     // closes all sessions unless the cluster confirms access again
+	// tokenRejected is set after the cluster has rejected the broker's token once. Access counts as
+	// revoked only after a second rejection (see handleDenial).
+	tokenRejected bool
+	revoked       bool
+	stateChanged  chan struct{} // closed and replaced when one of the fields above changes
+	// when the broker last replaced a lease because the upstream server rejected it
+	leaseTried        time.Time
 	lastFailureReport time.Time
 }
 
-// route describes an upstream's server and the requests that jobs are allowed to send to it. A
-// credential is never sent to any route but its own.
+// route describes an upstream's server and the requests that jobs are allowed to send to it. Each
+// credential belongs to one route, and is sent only to that route's server.
 type route struct {
 	proxy.Protocol
 	kind    string
@@ -67,7 +71,7 @@ func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
 
 // watch continuously asks the cluster to confirm that access to the upstream is still granted.
 func (u *upstream) watch() {
-	var have upstreams.State // a request with the zero state returns immediately
+	var have upstreams.State // starts as the zero value, so that the first Await returns immediately
 	for pause := retryFirst; u.b.baseCtx.Err() == nil; {
 		asked := time.Now()
 		state, err := u.handle.Await(u.b.baseCtx, have)
@@ -99,7 +103,8 @@ func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 }
 
 // handleDenial handles a request that the cluster denied, and reports whether the denial is final.
-// It may not be: a pending RPC is also denied when a new login replaces its token.
+// The first "unauthenticated" error is not final. A pending RPC also fails with that error if the
+// client logs in again and so replaces the token that the RPC used.
 func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
 	known := u.revoked
@@ -111,13 +116,14 @@ func (u *upstream) handleDenial(why error) bool {
 	}
 	u.b.mu.Unlock()
 	if final && !known {
-		u.b.cfg.Note("hizo: the connections to %s are closed, and new ones are refused: %v", u.name, why)
+		u.b.cfg.Note("hizo: the connections to %s are closed, and new ones are rejected: %v", u.name, why)
 	}
 	return final
 }
 
-// revokeLeases revokes the leases after access to the upstream is revoked. A job may have changed
-// the passwords of the leased users, and could otherwise bypass the broker until the leases expire.
+// revokeLeases revokes the leases of temporary database users once access to the upstream is
+// revoked. Closing the connections is not enough: a job could have changed a leased user's
+// password, and could then connect without the broker until the lease expires.
 func (u *upstream) revokeLeases(ctx context.Context) {
 	u.b.mu.Lock()
 	old := u.leases
@@ -128,7 +134,8 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	if old == u.leases {
 		return
 	}
-	// ignore cancellation, because the job often exits when its connections close
+	// Revoke the leases even if ctx is canceled. The job often exits when its connections are
+	// closed, which cancels ctx.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout)
 	defer cancel()
 	if err := old.Close(ctx); err != nil {
@@ -202,8 +209,8 @@ func (u *upstream) confirm(asked time.Time) {
 	})
 }
 
-// sinceConfirmation returns the time since the last confirmation. It also checks the wall clock,
-// because the monotonic clock stops while the machine is suspended.
+// sinceConfirmation returns the time since the cluster last confirmed access to the upstream. It
+// also checks the wall clock, because the monotonic clock stops while the machine is suspended.
 func (u *upstream) sinceConfirmation() time.Duration {
 	return max(time.Since(u.confirmed), time.Since(u.confirmed.Round(0)))
 }

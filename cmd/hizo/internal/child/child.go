@@ -32,7 +32,7 @@ type Command struct {
 	Path  string
 	Argv  []string
 	Env   []string
-	Files []*os.File // extra files, inherited under the same descriptor numbers because the environment refers to them
+	Files []*os.File // extra open files; the child keeps their descriptor numbers, because Env refers to them
 	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
 	Masks *mask.Patterns
 }
@@ -63,7 +63,7 @@ type Status struct {
 	Signal syscall.Signal // signal that killed the child, or 0
 }
 
-// ExitCode returns the exit code as shells do: 128+n if signal n ended the child.
+// ExitCode returns the exit code as shells do: 128+n if signal n killed the child.
 func (s Status) ExitCode() int {
 	if s.Signal != 0 {
 		return 128 + int(s.Signal)
@@ -72,8 +72,9 @@ func (s Status) ExitCode() int {
 }
 
 // Raise terminates this process with the signal that killed the child, if that was SIGHUP, SIGINT,
-// SIGTERM or SIGKILL. Otherwise it returns: the Go runtime handles other signals itself, and PID 1
-// cannot kill itself with a signal. Close the Supervisor first.
+// SIGTERM or SIGKILL. It does nothing for other signals, which the Go runtime handles itself. It
+// also does nothing if this process is PID 1, which cannot kill itself with a signal. Close the
+// Supervisor before calling Raise.
 func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
@@ -101,7 +102,7 @@ type Child struct {
 
 	exited chan struct{} // closed when the main process has exited and status is set
 	done   chan struct{} // closed when the child has exited and its output has been written
-	reaped chan struct{} // closed when all our child processes in the process group have been reaped
+	reaped chan struct{} // closed when this process has reaped all of its children in the process group
 	status Status
 }
 
@@ -120,8 +121,8 @@ func (c *Child) Status() Status {
 // Signal sends a signal to the child's process group, if it still exists.
 func (c *Child) Signal(sig syscall.Signal) { _ = unix.Kill(-c.pid, sig) }
 
-// watch collects the exit status of the child and of orphans in its group, and notices when the
-// child is stopped.
+// watch collects the exit status of the child and of orphaned processes in its process group. It
+// also detects when the child is suspended, for example by ^Z.
 func (c *Child) watch() {
 	defer close(c.reaped)
 	for leader := true; ; {
@@ -167,7 +168,7 @@ const groupPoll = 20 * time.Millisecond
 func (c *Child) Stop(sig syscall.Signal, grace time.Duration) Status {
 	if grace > 0 {
 		c.Signal(sig)
-		c.Signal(unix.SIGCONT) // a stopped process can't handle the signal
+		c.Signal(unix.SIGCONT) // a suspended process must be resumed before it can handle sig
 		c.awaitGroup(grace)
 	}
 	if !c.groupEmpty() {
@@ -197,8 +198,8 @@ func (c *Child) awaitGroup(most time.Duration) {
 	}
 }
 
-// groupEmpty reports whether the process group is empty. The kernel does not reuse a group ID while
-// the group has members.
+// groupEmpty reports whether the child's process group is empty. It probes the group ID with signal
+// 0. The kernel does not reuse that ID while the group has members.
 func (c *Child) groupEmpty() bool {
 	select {
 	case <-c.reaped:

@@ -239,13 +239,14 @@ func TestTerminalStaysATerminal(t *testing.T) {
 	}
 }
 
-// sleeper is a command that lets a shell wait without forking repeatedly. dash forks with vfork(2),
-// so it cannot be stopped while a forked child is stopped before its exec.
+// sleeper starts a background command that a shell can wait for, instead of calling sleep in a
+// loop. A loop would be unreliable: dash forks with vfork(2), so if a signal stops a child before
+// its exec, dash stays blocked and cannot be stopped itself.
 const sleeper = `sleep 1000 >/dev/null &`
 
 // ^Z stops both the child and the parent, as the waiting shell expects, and restores the terminal
-// settings. fg resumes both processes, and so does bg as long as they do not read from the
-// terminal.
+// settings. The shell's `fg` command resumes both processes. So does `bg`, as long as they do not
+// read from the terminal.
 func TestSuspendAndContinue(t *testing.T) {
 	for _, value := range []string{"hunter2", "-"} {
 		t.Run(value, func(t *testing.T) {
@@ -300,8 +301,8 @@ func TestSuspendKeyOfARawProgram(t *testing.T) {
 	}
 }
 
-// When the parent is in the background, a masked child keeps running and terminal input goes to the
-// shell. The parent is not stopped, so it still forwards signals.
+// When the parent is in the background, a child with masked output keeps running, and terminal
+// input goes to the shell. The parent is not stopped, so it still forwards signals.
 func TestBackground(t *testing.T) {
 	s := onShell(t, "hunter2",
 		`echo "parent: $PPID"; `+sleeper+` trap 'kill $!; echo bye; exit 4' USR1; echo in the back hunter2; wait`)

@@ -1,5 +1,5 @@
-// Package child runs a command on Windows, where no program can replace a process. This process
-// stays as the parent.
+// Package child runs a command on Windows. Windows has no exec call that replaces the current
+// process, so this process keeps running as the command's parent.
 //
 //   - Ctrl-C reaches every process of the console. The command decides how to handle it, and this
 //     process waits for the command.
@@ -82,7 +82,7 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	if c.Masks != nil || len(c.Files) > 0 {
 		return nil, errors.New("masked output and open files are not available on Windows")
 	}
-	// with a nil Env, the child would inherit this process's environment
+	// Env must not be nil, or the child would inherit this process's environment.
 	cmd := &exec.Cmd{Path: c.Path, Args: c.Argv, Env: append([]string{}, c.Env...)}
 	if !c.isBatch() {
 		return cmd, nil
@@ -91,8 +91,8 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
-	// /s removes exactly the outer quotes, so that both the path and the arguments may have blanks.
-	// /d skips AutoRun commands.
+	// The /s flag makes cmd.exe remove only the outer quotes, so that both the path and the
+	// arguments may contain spaces. The /d flag skips AutoRun commands.
 	words := []string{`"` + filepath.FromSlash(c.Path) + `"`}
 	for _, arg := range c.Argv[1:] {
 		words = append(words, syscall.EscapeArg(arg))
@@ -108,7 +108,7 @@ type Status struct{ Code int }
 // ExitCode returns all 32 bits of the exit code.
 func (s Status) ExitCode() int { return s.Code }
 
-// Raise does nothing, because no signal ends a process on Windows.
+// Raise does nothing, because processes are not terminated by signals on Windows.
 func (Status) Raise() {}
 
 func (s Status) String() string { return fmt.Sprintf("exited with %d", s.Code) }
@@ -116,7 +116,7 @@ func (s Status) String() string { return fmt.Sprintf("exited with %d", s.Code) }
 // Streams are the standard streams of this process.
 type Streams struct{ In, Out, Err *os.File }
 
-// Supervisor starts a child, and keeps this process alive until the child has ended.
+// Supervisor starts a child, and keeps this process alive until the child has exited.
 type Supervisor struct {
 	PassIgnored bool // ignored on Windows
 
@@ -167,9 +167,9 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	return c, nil
 }
 
-// joinJob puts this process into a new job object, so that children are members from their first
-// instruction on. The handle stays open. Windows closes it when this process ends, and then kills
-// the members.
+// joinJob puts this process into a new job object, so that every child belongs to the job from the
+// moment it starts. The handle is left open on purpose. Windows closes it when this process exits,
+// and then kills all processes in the job.
 func joinJob() (windows.Handle, error) {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
@@ -181,12 +181,12 @@ func joinJob() (windows.Handle, error) {
 	return job, windows.AssignProcessToJobObject(job, windows.CurrentProcess())
 }
 
-// limitJob sets the limits of a job object. Breakaway is always allowed, because a process that
-// requests it would otherwise fail to start.
+// limitJob sets the limits of a job object. It always lets processes break away from the job,
+// because starting a process with CREATE_BREAKAWAY_FROM_JOB would otherwise fail.
 func limitJob(job windows.Handle, flags uint32) error {
 	var limits windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK
-	var pinner runtime.Pinner // the system call takes the address as a uintptr
+	var pinner runtime.Pinner // pin limits in memory, because the system call takes its address as a uintptr
 	pinner.Pin(&limits)
 	defer pinner.Unpin()
 	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation,

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reapOrphans makes this process a subreaper and reaps orphaned descendants until the given channel
-// is closed. Zombies would count against the user's process limit. As PID 1 of a container, this
-// process inherits orphans in any case.
+// reapOrphans makes this process a subreaper, so that it adopts its orphaned descendants. It reaps
+// them until the given channel is closed, because zombies count against the user's process limit.
+// If this process is PID 1 of a container, it adopts orphans in any case.
 func reapOrphans(over <-chan struct{}) {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if this fails, init reaps the orphans
 	ended := make(chan os.Signal, 1)
@@ -33,16 +33,17 @@ func reapOrphans(over <-chan struct{}) {
 	}()
 }
 
-// childInfo is the beginning of siginfo_t for SIGCHLD (sigaction(2)). unix.Siginfo does not name
-// the process id.
+// childInfo mirrors the beginning of siginfo_t for SIGCHLD (sigaction(2)). It is needed because
+// unix.Siginfo has no field for the process ID.
 type childInfo struct {
 	_   [3]int32
-	_   [0]uintptr // the union is aligned like a pointer
+	_   [0]uintptr // padding: in C, pid is inside a union that is aligned like a pointer
 	pid int32
 }
 
-// reapEnded reaps the orphans that have exited. It returns false if an exited child that other code
-// waits for (see owned) is in the way, because waitid reports one exited child at a time.
+// reapEnded reaps the orphaned processes that have exited. It stops early and returns false if it
+// finds an exited child that other code waits for (see the `owned` variable). It cannot skip that
+// child, because waitid returns the same child until it is reaped.
 func reapEnded() bool {
 	owned.Lock()
 	defer owned.Unlock()

@@ -24,7 +24,8 @@ type outputs struct {
 	to     []*os.File
 }
 
-// add starts copying from our end of a pipe or PTY to one of our output streams.
+// add registers our end of a pipe or PTY, to be copied to one of our output streams once start is
+// called.
 func (o *outputs) add(from, to *os.File) {
 	o.from, o.to = append(o.from, from), append(o.to, to)
 }
@@ -43,7 +44,8 @@ func (o *outputs) start(p *mask.Patterns) {
 	for i, from := range o.from {
 		masker := p.Masker(o.to[i])
 		o.copies.Go(func() {
-			// stops with EIO when a PTY closes, or with EPIPE when our output is closed
+			// The copy stops with EIO when the PTY closes, or with EPIPE when our own output is
+			// closed.
 			_, _ = io.Copy(masker, io.TeeReader(from, (*counter)(&o.read)))
 			_ = masker.Close()
 			from.Close() // the child gets SIGPIPE if it writes again

@@ -13,8 +13,9 @@ var owned = struct {
 	pids map[int]bool
 }{pids: map[int]bool{}}
 
-// own starts a process by calling start, which returns its PID, and protects it from being reaped
-// as an orphan. The caller must wait for the process and then call disown.
+// own calls the `start` function, which must start a process and return its PID. It then keeps the
+// Supervisor from reaping that process as an orphan. The caller must wait for the process and then
+// call disown.
 func own(start func() (int, error)) error {
 	owned.Lock()
 	defer owned.Unlock()

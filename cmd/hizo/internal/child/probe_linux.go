@@ -10,17 +10,18 @@ import (
 )
 
 const (
-	// probeWait is how long forwarding a signal is delayed, in case the sender is still signaling
-	// the other processes of the job.
+	// probeWait is how long to wait before forwarding a signal to the child. The sender may be
+	// signaling every process of the job one by one, and then the child gets the signal anyway.
 	probeWait = 250 * time.Millisecond
-	// probeMemory is the time window in which a signal that the probe received counts as the same
-	// event as a signal that this process received.
+	// probeMemory is a time window. If signalProbe and this process receive the same signal within
+	// this window, both deliveries count as one event.
 	probeMemory = time.Second
 )
 
 // signalProbe detects whether a signal was sent to every process of the job, as systemd and Slurm
-// do. In that case the child has already received it. The kernel does not report who else received
-// a signal, so an idle process runs beside the child, and its exit status reveals the signal.
+// do. In that case the child has already received the signal, so it must not be forwarded. The
+// kernel does not report who else received a signal. The probe therefore runs an idle process next
+// to the child, and checks whether the same signal killed it.
 //
 // The idle process is cat, not this program, so that `killall hizo` does not reach it. It runs in
 // its own session, so signals to a process group do not reach it. Without /bin/cat, every signal is
@@ -54,7 +55,9 @@ func newSignalProbe() *signalProbe {
 			case w.seen <- observedSignal{cmd.ProcessState.Sys().(syscall.WaitStatus).Signal(), time.Now()}:
 			default:
 			}
-			select { // systemd keeps signaling as long as it finds new processes
+			// Pause before starting the next idle process, because systemd keeps sending the signal
+			// as long as it finds new processes.
+			select {
 			case <-time.After(probeWait):
 			case <-ctx.Done():
 			}

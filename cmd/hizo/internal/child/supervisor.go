@@ -31,15 +31,15 @@ type Supervisor struct {
 
 	mu    sync.Mutex
 	child *Child // the most recently started child
-	keys  bool   // whether the passKeys goroutine is running
+	keys  bool   // whether the goroutine that forwards keyboard input (passKeys) is running
 	over  chan struct{}
 }
 
-// forwardedSignals returns the signals that are forwarded to the child. It excludes SIGURG, which
-// the Go runtime uses; SIGCHLD, which reports on the child; SIGPIPE, which concerns our own output;
-// and the signals that C libraries use. It also excludes SIGTTIN and SIGTTOU, which must stop this
-// process when it uses the terminal in the background: if they were caught, the kernel would
-// restart the system call forever.
+// forwardedSignals returns the signals that are forwarded to the child. It excludes:
+//   - SIGURG, which the Go runtime uses, and the signals that C libraries use.
+//   - SIGCHLD, which reports on the child, and SIGPIPE, which concerns our own output.
+//   - SIGTTIN and SIGTTOU, which must stop this process when it uses the terminal in the
+//     background. If they were caught, the kernel would restart the system call forever.
 func forwardedSignals() []os.Signal {
 	var out []os.Signal
 	for n := syscall.Signal(1); n <= 64; n++ {
@@ -88,7 +88,8 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	c := &Child{supervisor: k, exited: make(chan struct{}), done: make(chan struct{}), reaped: make(chan struct{})}
 	files := []*os.File{k.streams.In, k.streams.Out, k.streams.Err}
 	attr := &syscall.SysProcAttr{Setpgid: true}
-	var theirs []*os.File // the child's ends of the pipes or PTY, closed in this process after the start
+	// the child's ends of the pipes or PTY; this process closes its copies after starting the child
+	var theirs []*os.File
 	defer func() {
 		for _, f := range theirs {
 			f.Close()
@@ -111,16 +112,20 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 		files[f.Fd()] = f
 	}
 	if c.pty != nil && k.tty != nil {
-		k.tty.makeRaw() // must precede the child's output, whose line endings the PTY has already converted
+		// Switch our terminal to raw mode before the child writes. Otherwise both the child's PTY
+		// and our terminal would convert line endings.
+		k.tty.makeRaw()
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.PassIgnored && len(k.ignored) > 0 {
 		signal.Ignore(k.ignored...)
-		// catch the signals again after the start, because the child may install a handler
+		// Once the child has inherited the "ignore" setting, catch these signals again. They must
+		// still be forwarded, because the child may install a handler for them.
 		defer signal.Notify(k.signals, k.ignored...)
 	}
-	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
+	// env must not be nil, or the child would inherit this process's environment.
+	env := append([]string{}, cmd.Env...)
 	err := own(func() (int, error) {
 		c.started = time.Now()
 		p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
@@ -143,8 +148,9 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	return c, nil
 }
 
-// connect routes the child's output through the masker. The child gets a PTY if our output is a
-// terminal, and a pipe otherwise. It returns the child's ends of the PTY or pipes.
+// connect routes the child's output through this process, which masks secret values in it. The
+// child gets a PTY if our output is a terminal, and a pipe otherwise. connect returns the child's
+// ends of the PTY or pipes.
 func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*os.File, err error) {
 	streams := c.supervisor.streams
 	outs := []*os.File{streams.Out, streams.Err}
@@ -185,8 +191,8 @@ func (k *Supervisor) newest() *Child {
 	return k.child
 }
 
-// Forward passes a signal on to the child's group, unless the sender has signaled every process of
-// the job.
+// Forward passes a signal on to the child's process group. It skips signals that the child has
+// already received because the sender signaled every process of the job, as systemd and Slurm do.
 func (k *Supervisor) Forward(sig os.Signal) {
 	n, ok := sig.(syscall.Signal)
 	c := k.newest()
@@ -197,7 +203,8 @@ func (k *Supervisor) Forward(sig os.Signal) {
 	case n == unix.SIGWINCH && c.pty != nil: // resizing the PTY makes the kernel send SIGWINCH to the child
 		c.resize()
 	case n == unix.SIGTSTP:
-		// The kernel ignores SIGTSTP for a child that leads a session of its own.
+		// A child with a PTY leads its own session, so the kernel ignores SIGTSTP for it. Send
+		// SIGSTOP instead.
 		if c.pty != nil {
 			n = unix.SIGSTOP
 		}
@@ -214,7 +221,7 @@ func (k *Supervisor) Forward(sig os.Signal) {
 func (c *Child) resize() {
 	for _, out := range []*os.File{c.supervisor.streams.Out, c.supervisor.streams.Err} {
 		if isTerminal(out) {
-			_ = pty.InheritSize(out, c.pty) // the terminal may have been closed
+			_ = pty.InheritSize(out, c.pty) // ignore the error: the terminal may have been closed
 			return
 		}
 	}
@@ -251,10 +258,13 @@ func (k *Supervisor) resume(c *Child) {
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:
-		// Without a terminal, the stop did not come from ^Z. SIGSTOP comes from this package, which
-		// then stops this process itself.
+		// There is nothing to do in either case. Without a terminal, the child was not suspended by
+		// ^Z. When this package sends SIGSTOP to the child, the sending code also suspends this
+		// process.
 	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.inForeground():
-		// The shell has put this process into the foreground without a signal.
+		// The child tried to use the terminal from the background, but the shell has since moved
+		// this process to the foreground without sending a signal. Give the terminal to the child
+		// and resume it.
 		k.tty.setForeground(c.pid)
 		c.Signal(unix.SIGCONT)
 	default:

@@ -12,15 +12,16 @@ func withoutSIGTTOU(f func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	var block, before unix.Sigset_t
-	block.Val[0] = 1 << (unix.SIGTTOU - 1) // the first word of the set covers at least signals 1 to 32
+	// the signal set is a bit mask, and its first word holds at least signals 1 to 32
+	block.Val[0] = 1 << (unix.SIGTTOU - 1)
 	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &block, &before); err == nil {
 		defer func() { _ = unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) }()
 	}
 	f()
 }
 
-// suspendKey returns the key that stops processes in a terminal (normally ^Z), if there is one. On
-// Linux, querying the master of a PTY returns the settings of the slave (tty_ioctl.c,
+// suspendKey returns the PTY's suspend key (normally ^Z), and false if that key is disabled. It can
+// query the master side, because Linux then returns the settings of the slave side (tty_ioctl.c,
 // tty_mode_ioctl).
 func suspendKey(pty *os.File) (byte, bool) {
 	t, err := unix.IoctlGetTermios(int(pty.Fd()), unix.TCGETS)

@@ -55,7 +55,8 @@ func (t *terminal) inForeground() bool { return t.foreground() == t.group }
 
 // setForeground puts a process group into the foreground.
 func (t *terminal) setForeground(group int) {
-	// fails if the terminal is closed or the process group no longer exists
+	// The error is ignored. It means that the terminal is closed or the process group no longer
+	// exists.
 	withoutSIGTTOU(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) })
 }
 
@@ -75,7 +76,8 @@ func (t *terminal) makeRaw() {
 		return
 	}
 	t.isRaw = true
-	withoutSIGTTOU(func() { _, _ = term.MakeRaw(t.fd) }) // on failure, keys are merely echoed twice
+	// if this fails, the only effect is that input is echoed twice
+	withoutSIGTTOU(func() { _, _ = term.MakeRaw(t.fd) })
 }
 
 // restore restores the original terminal settings, if this process is in the foreground.
@@ -88,9 +90,9 @@ func (t *terminal) restore() {
 	}
 }
 
-// park restores the terminal settings and prevents changes until unpark is called. A stop signal
-// takes a moment to reach all threads of this process, and no thread may change the terminal in
-// that time, because the shell uses it next.
+// park restores the terminal settings before this process is suspended, and prevents further
+// changes until unpark is called. A stop signal takes a moment to reach all threads. Without park,
+// a thread could switch back to raw mode in that time, and leave the shell with the wrong settings.
 func (t *terminal) park() {
 	t.mu.Lock()
 	t.parked = true
@@ -153,9 +155,9 @@ func (k *Supervisor) passKeys() {
 	}
 }
 
-// forwardKeys writes terminal input to the child's PTY. The suspend key (^Z) stops the child and
-// this process. The PTY cannot do that itself, because the kernel does not let it stop a session
-// leader.
+// forwardKeys writes terminal input to the child's PTY. It handles the suspend key (^Z) itself, by
+// stopping the child and this process. Passing the key on would not work, because the child leads
+// its own session, and the kernel ignores SIGTSTP for it.
 func (k *Supervisor) forwardKeys(keys []byte) {
 	c := k.newest()
 	for len(keys) > 0 {
@@ -165,7 +167,7 @@ func (k *Supervisor) forwardKeys(keys []byte) {
 			n = i
 		}
 		if n > 0 {
-			_, _ = c.pty.Write(keys[:n]) // the write fails if the child has exited
+			_, _ = c.pty.Write(keys[:n]) // ignore the error, which means that the child has exited
 		}
 		keys = keys[n:]
 		if len(keys) == 0 {
@@ -173,7 +175,9 @@ func (k *Supervisor) forwardKeys(keys []byte) {
 		}
 		keys = keys[1:]
 		if group, err := unix.IoctlGetInt(int(c.pty.Fd()), unix.TIOCGPGRP); err == nil && group != c.pid {
-			_, _ = c.pty.Write([]byte{susp}) // the child is a shell and one of its jobs is in the foreground
+			// Another process group is in the PTY's foreground, as when the child is a shell that
+			// runs a job. Pass the suspend key on, so that the PTY suspends that job.
+			_, _ = c.pty.Write([]byte{susp})
 			continue
 		}
 		c.Signal(unix.SIGSTOP)

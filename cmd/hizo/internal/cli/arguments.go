@@ -81,8 +81,9 @@ func ParseOptions(list []string) (map[string]string, error) {
 	return out, nil
 }
 
-// PageSize returns the page size for the next request, given --limit and the number of items so
-// far. 0 selects the server's default.
+// PageSize returns the page size for the next list request, given the value of --limit and the
+// number of items fetched so far. It returns 0, which selects the server's default, if there is no
+// limit.
 func PageSize(limit, have int) uint32 {
 	if limit <= 0 {
 		return 0

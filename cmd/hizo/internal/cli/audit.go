@@ -20,14 +20,15 @@ func ReadCheckpoint(path string) (audit.Note, error) {
 	return note, nil
 }
 
-// ArchiveAdvice returns advice on how to find out which secret values were released in the pruned
-// part of the audit log.
+// ArchiveAdvice returns the advice to print when part of the queried period has been pruned from
+// the audit log: search the archive, or exclude that period.
 func ArchiveAdvice(gap *hizov1.AuditGap) string {
 	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since",
 		FormatTimeMilli(gap.FirstUnixMs))
 }
 
-// ReadTrust reads the trust file that `hizo cluster init` wrote.
+// ReadTrust reads the trust file that `hizo cluster init` wrote. That file is the trust anchor for
+// verifying the audit log and backups.
 func ReadTrust(path string) (audit.Trust, error) {
 	b, err := ReadFile(path, 8<<10)
 	if err != nil {

@@ -19,7 +19,8 @@ func (c *ClaimFlag) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// ClaimsText lists claims in the form that --claim takes.
+// ClaimsText formats claims as space-separated NAME=VALUE pairs, the form that --claim takes. It
+// omits the claims named in the `without` argument.
 func ClaimsText(claims map[string]string, without ...string) string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(claims)) {

@@ -9,8 +9,8 @@ import (
 // Style adds ANSI colors to text. The zero value leaves text unchanged.
 type Style struct{ enabled bool }
 
-// StyleOf returns the style for output to f, which may be nil. Color needs a terminal, a TERM other
-// than "" and "dumb", and an empty NO_COLOR (https://no-color.org).
+// StyleOf returns the style for output to f, which may be nil. Color is enabled only if f is a
+// terminal, TERM is neither empty nor "dumb", and NO_COLOR is empty (https://no-color.org).
 func StyleOf(f *os.File) Style {
 	name := os.Getenv("TERM")
 	return Style{os.Getenv("NO_COLOR") == "" && name != "" && name != "dumb" && term.IsTerminal(int(f.Fd()))}

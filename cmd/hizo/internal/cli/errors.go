@@ -41,13 +41,15 @@ func (s *Session) Fail(err error) int {
 	prefix := StyleOf(s.Stderr).red("hizo:") + " "
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
 		fmt.Fprintln(s.Stderr, prefix+Printable(line))
-		prefix = "      " // indent further lines, so that none can pose as a separate message
+		// indent continuation lines, so that untrusted text cannot look like a separate message
+		prefix = "      "
 	}
 	return code
 }
 
-// mayContainUntrustedText reports whether err can contain text that other users wrote. Any error
-// from the cluster can, except errors about the caller's own request.
+// mayContainUntrustedText reports whether err can contain text that other users wrote. That is true
+// of rotation failures and of all errors from the cluster, except those that reject the caller's
+// own request as invalid.
 func mayContainUntrustedText(err error) bool {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return e.Reason != hizov1.ReasonInvalid
@@ -56,7 +58,8 @@ func mayContainUntrustedText(err error) bool {
 	return ok
 }
 
-// DescribeError returns the text of an error, with the next step for the user, and the exit code.
+// DescribeError returns the message and the exit code for an error. The message includes the next
+// step for the user.
 func DescribeError(err error) (string, int) {
 	if e, ok := errors.AsType[*client.UnknownOutcomeError](err); ok {
 		return e.Error(), ExitUnknownOutcome

@@ -38,8 +38,8 @@ func WritePrivate(path string, data []byte) error {
 	return atomicfile.Write(path, data)
 }
 
-// WriteOver atomically replaces a file, preserving its mode and owner. mode applies only to a new
-// file. If path is a symbolic link, its target is replaced.
+// WriteOver atomically replaces a file, preserving its mode and owner. The `mode` argument is used
+// only if the file does not exist yet. If path is a symbolic link, its target is replaced.
 func WriteOver(path string, data []byte, mode os.FileMode) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
@@ -70,8 +70,9 @@ func WriteNew(path string, data []byte, mode os.FileMode) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// CheckNew returns an error if path exists. Call it before the cluster issues a one-time secret
-// that WriteNew must store. An empty path is accepted.
+// CheckNew returns an error if path exists. An empty path is accepted. Call it before requesting a
+// secret that is issued only once and will be stored with WriteNew. WriteNew fails if the file
+// exists, and the secret would then be lost.
 func CheckNew(path string) error {
 	if path == "" {
 		return nil

@@ -11,11 +11,12 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
-// errInterrupted means that a signal interrupted the command. When Session.Fail prints it, it adds
-// whether a mutating request had already been sent.
+// errInterrupted means that a signal interrupted the command. For this error, Session.Fail also
+// tells the user whether a mutating request had already been sent.
 var errInterrupted = errors.New("interrupted")
 
-// RecordRequest records that a request is about to be sent.
+// RecordRequest records that an RPC is about to be sent. If the command is interrupted, the
+// recorded methods show whether it may have changed the cluster.
 func (s *Session) RecordRequest(method string) { s.sent.Store(method, true) }
 
 // interrupted returns the message and exit code for a command that a signal interrupted.
@@ -34,8 +35,9 @@ func (s *Session) interrupted() (string, int) {
 		"): check the current state before you repeat the command", ExitUnknownOutcome
 }
 
-// mayChange reports whether an RPC method can have side effects. It returns true unless the method
-// is declared free of side effects: an idempotent method, such as Unseal, can still change state.
+// mayChange reports whether an RPC method can have side effects. It returns false only for methods
+// declared NO_SIDE_EFFECTS. Being idempotent is not enough, because a method such as Unseal still
+// changes state.
 func mayChange(method string) bool {
 	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))

@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A signal arrives after a command's first request. The error message must depend on whether that
-// request could have changed anything, not on the request that was interrupted.
+// A signal arrives after a command's first request has completed. The error message must say
+// whether anything may have changed. That depends on the first request, not on the request that the
+// signal interrupted.
 func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	for method, want := range map[string]string{

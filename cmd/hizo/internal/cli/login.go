@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// LinkURL returns a one-time link. The code is in the URL fragment, which browsers do not send to
-// servers.
+// LinkURL returns the web UI link for a one-time code. The code is in the URL fragment, which
+// browsers do not send to servers.
 func LinkURL(web, code string) string { return strings.TrimRight(web, "/") + "/link#" + code }
 
 // ShowLogin prints the result of a login RPC, or returns err if the RPC failed.

@@ -19,7 +19,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Table is a human-readable result. Without Head, each row is a name and its value.
+// Table is a command's result in human-readable form. If Head is nil, each row is a name-value
+// pair.
 type Table struct {
 	Head []string
 	Rows [][]string
@@ -31,8 +32,8 @@ func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 // Pair returns a table with a single name-value row.
 func Pair(name, value string) Table { return Table{Rows: [][]string{{name, value}}} }
 
-// Show prints a result in the format that --format asks for: the table, or the message as JSON or
-// YAML with the field names of the .proto file.
+// Show prints a result in the format that --format selects. The table format prints t. JSON and
+// YAML print m, with the field names of the .proto file.
 func (s *Session) Show(m proto.Message, t Table) error {
 	if s.Flags.Format == "table" {
 		return s.ShowTable(t)
@@ -53,7 +54,8 @@ func (s *Session) ShowResult(m proto.Message, err error, t Table) error {
 	return s.Show(m, t)
 }
 
-// ShowNote prints a confirmation message in the table format, or the response m in JSON and YAML.
+// ShowNote prints a confirmation message if --format is table. For JSON and YAML, it prints the
+// response m instead.
 func (s *Session) ShowNote(m proto.Message, format string, args ...any) error {
 	if s.Flags.Format != "table" {
 		return s.Show(m, Table{})
@@ -74,8 +76,8 @@ func (s *Session) ShowValue(v any, t Table) error {
 	return s.ShowJSON(b)
 }
 
-// ShowText prints only text, such as a token, in the table format, or the response m in JSON and
-// YAML.
+// ShowText prints bare text, such as a token, if --format is table. For JSON and YAML, it prints
+// the response m instead.
 func (s *Session) ShowText(m proto.Message, text string) error {
 	if s.Flags.Format != "table" {
 		return s.Show(m, Table{})
@@ -128,8 +130,8 @@ func Encode(format string, compact []byte) ([]byte, error) {
 		if err == nil && sameAsJSON(b, compact) {
 			return b, nil
 		}
-		// The YAML encoder can't write every string (control characters). JSON is valid YAML, so it
-		// is used instead.
+		// The YAML encoder cannot represent some strings, such as those with control characters.
+		// Fall back to JSON, which is valid YAML.
 	}
 	var b bytes.Buffer
 	if err := json.Indent(&b, compact, "", "  "); err != nil {
@@ -152,8 +154,8 @@ func sameAsJSON(text, compact []byte) bool {
 	return json.Unmarshal(back, &got) == nil && json.Unmarshal(compact, &want) == nil && reflect.DeepEqual(got, want)
 }
 
-// escapeJSON escapes control and invisible characters, which a terminal would interpret or hide and
-// which JSON encoders mostly leave unescaped. They occur only inside JSON strings, so escaping does
+// escapeJSON escapes control and invisible characters, which a terminal would interpret or hide.
+// JSON encoders leave most of them unescaped. They occur only inside JSON strings, so escaping does
 // not change the decoded value.
 func escapeJSON(compact []byte) []byte {
 	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
@@ -200,13 +202,14 @@ func MarshalJSON(v any) ([]byte, error) {
 // documents.
 type Stream struct {
 	Session *Session
-	Format  string // format of one row, with fixed column widths because later rows are not known yet
-	Head    []string
-	begun   bool
+	// printf format of one row; it has fixed column widths, because later rows are not known yet
+	Format string
+	Head   []string
+	begun  bool
 }
 
-// Print prints one result. It prints rows in the table format, and otherwise calls the given
-// function to get the result as compact JSON.
+// Print prints one result. If --format is table, it prints the given rows. Otherwise it calls
+// `encoded` to get the result as compact JSON.
 func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 	if p.Session.Flags.Format == "table" {
 		if !p.begun {
@@ -334,7 +337,8 @@ func OrDash(s string) string {
 // ToTerminal reports whether standard output is a terminal.
 func (s *Session) ToTerminal() bool { return term.IsTerminal(int(s.Stdout.Fd())) }
 
-// AddOptions adds a row for each server option. Only the first line of each value is shown.
+// AddOptions adds a row for each configuration option, sorted by name. Only the first line of each
+// value is shown.
 func (t *Table) AddOptions(options map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		value := options[key]

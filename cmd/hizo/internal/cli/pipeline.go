@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // VariableText describes the source of a variable's value. An encrypted variable is summarized,
@@ -19,14 +19,14 @@ func VariableText(v *hizov1.PipelineVariable) string {
 	case v.GetReference() != "":
 		return v.GetReference()
 	case v.GetEncrypted() == "":
-		return "sealed"
+		return "encrypted"
 	}
-	sealed, err := sealedvalue.Parse(v.GetEncrypted())
+	encrypted, err := encryptedvar.Parse(v.GetEncrypted())
 	if err != nil {
 		return "encrypted, stored in the pipeline, malformed"
 	}
-	return fmt.Sprintf("encrypted, stored in the pipeline, key %x, expires %s", sealed.KeyID,
-		FormatTime(sealed.Expires))
+	return fmt.Sprintf("encrypted, stored in the pipeline, key %x, expires %s", encrypted.KeyID,
+		FormatTime(encrypted.Expires))
 }
 
 // ListAllPipelines returns all pipelines of a vault, or of all vaults if vault is empty.
@@ -46,8 +46,8 @@ func ListAllPipelines(ctx context.Context, cl *client.Client, vault string) (*hi
 	}
 }
 
-// ParsePipelineVariable reads NAME=REFERENCE, NAME=sealed or NAME=hizo:v1:…. It rejects a plain
-// value and does not repeat it in the error, because the value may be a secret.
+// ParsePipelineVariable parses NAME=REFERENCE, NAME=encrypted or NAME=hizo:v1:…. It rejects any
+// other value. The error does not quote that value, which may be a secret.
 func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	if name.IsAllFields(arg) {
 		return &hizov1.PipelineVariable{Name: name.AllFields, Reference: arg}, nil
@@ -55,13 +55,13 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	n, value, ok := strings.Cut(arg, "=")
 	if !ok {
 		return nil, errors.New(
-			"write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=sealed, NAME=hizo:v1:… or NAME=@FILE")
+			"write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=encrypted, NAME=hizo:v1:… or NAME=@FILE")
 	}
 	if _, err := name.Variable(n); err != nil {
 		return nil, err
 	}
 	if path, ok := strings.CutPrefix(value, "@"); ok {
-		text, err := ReadFile(path, int64(sealedvalue.MaxText+2))
+		text, err := ReadFile(path, int64(encryptedvar.MaxText+2))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
@@ -69,16 +69,16 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	}
 	v := &hizov1.PipelineVariable{Name: n}
 	switch scheme, _, isReference := strings.Cut(value, "://"); {
-	case value == "sealed":
-	case sealedvalue.Is(value):
-		if _, err := sealedvalue.Parse(value); err != nil {
+	case value == "encrypted":
+	case encryptedvar.Is(value):
+		if _, err := encryptedvar.Parse(value); err != nil {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
 		v.Encrypted = value
 	case isReference && strings.HasPrefix(scheme, "hizo"), name.IsComposition(value):
 		v.Reference = value
 	default:
-		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor an encrypted variable, nor the word \"sealed\": encrypt a plain value with `hizo pipeline encrypt`, or store it with `hizo secret put`", n)
+		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor an encrypted variable, nor the word \"encrypted\": encrypt a plain value with `hizo pipeline encrypt`, or store it with `hizo secret put`", n)
 	}
 	return v, nil
 }

@@ -70,7 +70,7 @@ func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, er
 		if OnWindows {
 			advice += ", or in Git Bash put winpty before hizo"
 		}
-		return nil, fmt.Errorf("%s: there is no terminal to prompt on: %s", prompt, advice)
+		return nil, fmt.Errorf("%s: cannot prompt without a terminal: %s", prompt, advice)
 	}
 	p, err := s.Ask(prompt)
 	if err != nil {
@@ -93,8 +93,8 @@ func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, er
 	return p, nil
 }
 
-// ReadStdinSecret reads a secret from standard input and strips the trailing newline. The argument
-// describes the secret in error messages.
+// ReadStdinSecret reads a secret from standard input and strips the trailing newline. The `what`
+// argument names the secret in error messages.
 func (s *Session) ReadStdinSecret(what string) ([]byte, error) {
 	b, err := s.ReadStdin()
 	if err != nil {
@@ -126,14 +126,14 @@ func TrimNewline(b []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
 }
 
-// Confirm prompts for confirmation, unless the yes argument is true. It returns an error for any
-// input other than "yes".
+// Confirm asks the user for confirmation, and returns an error for any input other than "yes". If
+// the `yes` argument is true (the --yes flag), it returns nil without asking.
 func (s *Session) Confirm(question string, yes bool) error {
 	if yes {
 		return nil
 	}
 	if !s.Interactive() {
-		return fmt.Errorf("%s There is no terminal to prompt on: pass --yes to confirm", question)
+		return fmt.Errorf("%s Cannot prompt without a terminal: pass --yes to confirm", question)
 	}
 	fmt.Fprintf(s.Stderr, "%s Type yes to continue: ", Printable(question))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })

@@ -66,8 +66,8 @@ func (s *Session) Config() (client.Config, error) {
 	return cfg, err
 }
 
-// ReadCA reads the cluster's CA certificate, which every server and every pipeline key is checked
-// against.
+// ReadCA reads the cluster's CA certificate, which is used to verify the cluster's nodes and the
+// public keys of pipelines.
 func (s *Session) ReadCA() ([]byte, error) {
 	if s.Flags.CACert == "" {
 		return nil, errors.New(
@@ -101,8 +101,9 @@ func (s *Session) Connect() (*client.Client, error) {
 	return s.Client, err
 }
 
-// NoticeOnce returns a function that prints each notice from the cluster once. The file at path
-// stores the last notice.
+// NoticeOnce returns a function that prints a notice from the cluster, unless it is the same as the
+// last one printed. The last notice is stored in the file at path, so that later commands do not
+// repeat it.
 func (s *Session) NoticeOnce(path string) func(string) {
 	var mu sync.Mutex
 	var shown string

@@ -18,7 +18,8 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Seconds returns d in seconds, rounded up, because 0 selects the default in many requests.
+// Seconds returns d in seconds. It rounds up, so that a short duration does not become 0, which
+// many requests treat as "use the default".
 func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
 
 // Time is a command-line argument for a point in time, stored as Unix milliseconds. It accepts a
@@ -31,8 +32,8 @@ func (m *Time) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// parseTime parses a date, time or age. It returns 0 for an empty text. A date means the start of
-// that day. Times without a zone are in UTC, as in all tables.
+// parseTime parses a date, a time, or a duration before now. It returns 0 for an empty text. A date
+// means the start of that day. Times without a zone are in UTC, like the times that hizo prints.
 func parseTime(text string, now time.Time) (Time, error) {
 	switch today := now.UTC().Truncate(24 * time.Hour); strings.ToLower(text) {
 	case "":
@@ -80,5 +81,5 @@ func FormatTimeMilli(ms int64) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05.000Z")
 }
 
-// FormatSeconds shows a number of seconds: 1h30m0s.
+// FormatSeconds formats a number of seconds as a duration, such as 1h30m0s.
 func FormatSeconds(seconds int64) string { return (time.Duration(seconds) * time.Second).String() }

@@ -120,17 +120,17 @@ func (p *parser) restOfLine() string {
 
 func (p *parser) variable() (Variable, error) {
 	v := Variable{Line: p.line}
-	refuse := func(reason string) (Variable, error) { return v, &Error{Line: v.Line, Reason: reason} }
+	reject := func(reason string) (Variable, error) { return v, &Error{Line: v.Line, Reason: reason} }
 	if rest, ok := strings.CutPrefix(p.text, "export"); ok && rest != "" && (rest[0] == ' ' || rest[0] == '\t') {
 		p.take(len(p.text) - len(strings.TrimLeft(rest, " \t")))
 	}
 	n := strings.IndexAny(p.text, "=\n")
 	if n < 0 || p.text[n] != '=' {
-		return refuse("this is not NAME=VALUE")
+		return reject("this is not NAME=VALUE")
 	}
 	v.Name = strings.TrimRight(p.take(n), " \t")
 	if !ValidName(v.Name) {
-		return refuse("the name before '=' is not made of letters, digits and '_'")
+		return reject("the name before '=' is not made of letters, digits and '_'")
 	}
 	p.take(1)
 	p.take(len(p.text) - len(strings.TrimLeft(p.text, " \t")))
@@ -142,11 +142,11 @@ func (p *parser) variable() (Variable, error) {
 	p.take(1)
 	value, ok := p.quoted(quote)
 	if !ok {
-		return refuse("a quote is not closed")
+		return reject("a quote is not closed")
 	}
 	v.Value = value
 	if rest := strings.TrimLeft(p.restOfLine(), " \t"); rest != "" && rest[0] != '#' {
-		return refuse("there is text after the closing quote")
+		return reject("there is text after the closing quote")
 	}
 	return v, nil
 }

@@ -61,7 +61,7 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{
 			Principal: principal, Reason: c.Reason, Rotate: some,
 		}); err != nil {
-			return fmt.Errorf("%s is disabled, but some rotations may not have begun: run the command again: %w",
+			return fmt.Errorf("%s is disabled, but some rotations might not have started: run the command again: %w",
 				principal, err)
 		}
 		s.Note("rotating without a grace period: %s", strings.Join(some, ", "))
@@ -79,8 +79,9 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 	return &cli.ExitError{Code: cli.ExitRejected}
 }
 
-// values returns the secrets to rotate, and a manual step for each value that the cluster cannot
-// invalidate.
+// values looks up the secret values that the principal received. It returns the secrets to rotate.
+// For each value that the cluster cannot invalidate itself, it also returns instructions for doing
+// so manually.
 func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) (rotate, left []string, err error) {
 	query := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
 	for {

@@ -24,15 +24,16 @@ func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, 
 	return c.tokens.connect(s, cfg)
 }
 
-// reloginMargin is how long before a token's maximum expiry the job logs in again with its secret
-// ID. It is longer than the interval between token renewals.
+// reloginMargin is how early a job replaces a token that is about to reach its maximum lifetime.
+// The job does so by logging in again with its secret ID. The margin is longer than the interval
+// between token renewals, so at least one renewal attempt falls within it.
 const reloginMargin = 2 * time.Hour
 
 var errCredentialExhausted = errors.New("the credential of this job allows no further login")
 
 // bySecretID logs in with a secret ID. Until the secret ID expires, this process can reuse it to
-// replace its token. No other process can, because the reuse requires the client key of the first
-// login.
+// get a new token. Other processes cannot reuse it, because a repeated login must present the same
+// random client key as the first login (see NewClientKey).
 func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, error) {
 	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
 	if err == nil {
@@ -64,8 +65,9 @@ func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.C
 	return s.Client, err
 }
 
-// refresh logs in again. If the login fails, it renews the current token instead, because some
-// identities, such as that of a CI job, are valid for only minutes.
+// refresh logs in again. If the login fails, it renews the current token instead. A failed login is
+// expected when the login credential is short-lived: a CI job's identity token, for example, is
+// valid for only minutes.
 func (t *workloadTokens) refresh(ctx context.Context) error {
 	response, err := t.login(ctx)
 	if err == nil {
@@ -84,7 +86,7 @@ func (t *workloadTokens) refresh(ctx context.Context) error {
 // done or the token has expired.
 func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
 	for values.Sleep(ctx, retryLogin) {
-		_, _ = t.get(ctx) // get fails only after the token has expired
+		_, _ = t.get(ctx) // ignore the error: get fails only if the token has expired, which is checked below
 		t.mu.Lock()
 		over := !t.now().Before(t.expires)
 		t.mu.Unlock()
@@ -95,9 +97,9 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 	}
 }
 
-// KeepAlive tells the user how long the token can be renewed, and renews it in the background until
-// ctx is done. The returned channel is closed after that message, or if the cluster does not
-// respond.
+// KeepAlive renews the token in the background until ctx is done. It first prints how long the
+// token can be renewed. The returned channel is closed once that message is printed, or if the
+// cluster does not respond.
 func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
 	reported := make(chan struct{})
 	t := c.tokens
@@ -125,12 +127,12 @@ func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format st
 type TokenState struct {
 	Replaced      bool      // whether the last refresh logged in again instead of renewing the token
 	Expires       time.Time // expiry of the token
-	CredentialEnd time.Time // expiry of the credential that can obtain further tokens
+	CredentialEnd time.Time // expiry of the login credential, with which new tokens are obtained
 }
 
-// ForceRefresh refreshes the token as if it were to expire in a minute. If atMaximum is true, that
-// expiry is also treated as the token's maximum. Tests use ForceRefresh instead of waiting for
-// hours.
+// ForceRefresh refreshes the token as if it expired in one minute. If atMaximum is true, it also
+// pretends that the token cannot be renewed beyond that time. It lets tests trigger a refresh
+// without waiting for hours.
 func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
 	t := c.tokens
 	t.mu.Lock()

@@ -34,7 +34,7 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 		}
 	}
 	if found == nil && own {
-		path, _ := s.TokenPath() // without a path there is no token file
+		path, _ := s.TokenPath() // on error, path is empty and the Stat below finds no file
 		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
 			found = fmt.Errorf("the job could read %s, which holds another login", path)
 		}
@@ -59,32 +59,34 @@ func (c *Job) loginFile(s *cli.Session) string {
 	case c.Given() || c.FromEnvironment(s):
 		return c.WorkloadToken
 	}
-	path, _ := s.TokenPath() // connect reports the error
+	path, _ := s.TokenPath() // ignore the error, which Connect reports later
 	return path
 }
 
-// checkNoCopy returns an error if the credential appears in the environment or arguments of a
-// process that a job of this user could inspect. That often happens when the credential is piped in
-// from a variable. Only the first call, before the job starts, performs the check.
+// checkNoCopy returns an error if the credential appears in the environment or arguments of any
+// process that a job of this user could inspect. A typical cause is `echo "$TOKEN" | hizo ...` with
+// TOKEN exported. The check runs only on the first call, before the job starts.
 func (w *Federated) checkNoCopy(credential string) error {
-	if !w.RefuseCopies {
+	if !w.RejectCopies {
 		return nil
 	}
-	w.RefuseCopies = false
-	refuse := func(where string) error {
+	w.RejectCopies = false
+	reject := func(where string) error {
 		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
 	}
 	credential = strings.TrimSpace(credential)
-	for _, entry := range os.Environ() { // read our own environment directly: HardenProcess made its /proc entry unreadable
+	// checked separately, because HardenProcess made /proc/self/environ unreadable
+	for _, entry := range os.Environ() {
 		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
-			return refuse("the variable " + variable)
+			return reject("the variable " + variable)
 		}
 	}
 	processes, _ := filepath.Glob("/proc/[0-9]*") // Glob fails only for an invalid pattern
 	for _, dir := range processes {
 		for _, path := range []string{dir + "/environ", dir + "/cmdline"} {
-			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) { // a file that we cannot read is also unreadable for the job
-				return refuse(path)
+			// Ignore read errors. If this process cannot read the file, neither can the job.
+			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) {
+				return reject(path)
 			}
 		}
 	}

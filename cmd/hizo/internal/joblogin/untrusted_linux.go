@@ -9,9 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readableBy returns the resolved path of a file if the given user might be able to read the file
-// after this process has read it, and otherwise "". The groups of a future process are unknown, so
-// any group permission counts as readable. That also covers ACLs, whose mask uses the group bits.
+// readableBy checks whether the user with the given uid might be able to read a file after this
+// process has read it. It returns the file's resolved path if so, and "" otherwise. The user's
+// groups are not known yet, so a file that any group can read counts as readable. That rule also
+// covers ACLs, whose mask is stored in the group permission bits.
 func readableBy(uid int, path string) string {
 	if path == "-" {
 		path = "/proc/self/fd/0"
@@ -19,10 +20,13 @@ func readableBy(uid int, path string) string {
 	var st unix.Stat_t
 	var fs unix.Statfs_t
 	if unix.Stat(path, &st) != nil || unix.Statfs(path, &fs) != nil {
-		return path // the file may be created before the login
+		return path // assume that the file is readable: it may still be created before the login
 	}
 	if fs.Type == unix.PIPEFS_MAGIC || fs.Type == unix.SOCKFS_MAGIC || st.Mode&unix.S_IFMT == unix.S_IFCHR {
-		return "" // reading consumes the data; this excludes named pipes, whose writer may also serve the next reader
+		// Data from an anonymous pipe, a socket or a device can be read only once, so the job
+		// cannot read it again. A named pipe is not safe, because its writer may send the data
+		// again.
+		return ""
 	}
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
@@ -38,7 +42,7 @@ func readableBy(uid int, path string) string {
 		return ""
 	}
 	if st.Nlink > 1 || strings.HasPrefix(path, "/proc/") {
-		return path // the file has other hard links, in unknown directories
+		return path // the file may have another path, so its parent directories do not protect it
 	}
 	for dir := filepath.Dir(path); dir != "/" && dir != "."; dir = filepath.Dir(dir) {
 		if unix.Stat(dir, &st) == nil && closed(0o011) {

@@ -82,7 +82,7 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 	}
 	t.Setenv("COPY", own)
 	dir, file := fmt.Sprint("/proc/", shell.Process.Pid), filepath.Join(t.TempDir(), "login")
-	login := Federated{WorkloadToken: file, RefuseCopies: true}
+	login := Federated{WorkloadToken: file, RejectCopies: true}
 	for credential, want := range map[string]string{
 		own: "the variable COPY", variable: dir + "/environ", argument: dir + "/cmdline",
 	} {

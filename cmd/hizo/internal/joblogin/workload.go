@@ -44,13 +44,14 @@ type Federated struct {
 	Audience string `placeholder:"TEXT" help:"Audience that --github and --spiffe-jwt ask a token for (default: this cluster, as its CA names it)."`
 	As       string `placeholder:"WORKLOAD" help:"Which workload to log in as, if bindings give this identity several."`
 
-	RefuseCopies bool `kong:"-"` // see checkNoCopy
+	RejectCopies bool `kong:"-"` // fail if the job could find a copy of the credential (see checkNoCopy)
 }
 
-// kubernetesToken is the path at which the guides in docs/guides mount the projected token.
+// kubernetesToken is the default path of the pod's projected service account token. The guides in
+// docs/guides mount the token there.
 const kubernetesToken = "/var/run/secrets/hizo/token"
 
-// Limits for fetching identities.
+// Limits for fetching an identity token from the platform.
 const (
 	maxIdentity     = 16 << 10 // maximum size of an identity token, in bytes; matches the server's limit
 	identityTimeout = 10 * time.Second
@@ -61,8 +62,9 @@ func (w *Federated) Given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
 }
 
-// FromEnvironment selects the workload token in HIZO_WORKLOAD_TOKEN_FILE, and reports whether there
-// is one. It is used when no login flag is given. An explicit token file takes precedence.
+// FromEnvironment selects a login with the workload token in the file that HIZO_WORKLOAD_TOKEN_FILE
+// names, and reports whether it did so. Call it when no login flag is given. The variable is
+// ignored if a Hizo token file is set explicitly.
 func (w *Federated) FromEnvironment(s *cli.Session) bool {
 	if s.Flags.TokenFile == "" {
 		w.WorkloadToken = values.Identity(values.WorkloadTokenFile)
@@ -161,7 +163,7 @@ func (w *Federated) token(ctx context.Context, s *cli.Session, cfg client.Config
 		}
 		token, err := cli.ReadFile(path, maxIdentity)
 		if errors.Is(err, os.ErrNotExist) {
-			return "", fmt.Errorf("there is no token in %s: mount a projected one there, or set HIZO_KUBERNETES_TOKEN_FILE to its path", path)
+			return "", fmt.Errorf("no token found in %s: mount a projected one there, or set HIZO_KUBERNETES_TOKEN_FILE to its path", path)
 		}
 		return tokenFrom(token, err)
 	case w.WorkloadToken == "-":
@@ -209,8 +211,8 @@ func tokenFrom(data []byte, err error) (string, error) {
 	return text, nil
 }
 
-// ClusterAudience returns the audience of tokens for this cluster. The CA certificate holds the
-// cluster's id.
+// ClusterAudience returns the JWT audience that identifies this cluster. It contains the cluster
+// ID, which is read from the CA certificate.
 func ClusterAudience(ca []byte) (string, error) {
 	if block, _ := pem.Decode(ca); block != nil {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.Subject.SerialNumber != "" {
@@ -270,7 +272,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 // Each login reads the machine's identity again, because projected tokens and SVIDs are rotated.
 func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
 	cfg.Token = tokens.get
-	var svid atomic.Pointer[tls.Certificate] // client certificate; set only during the first login
+	var svid atomic.Pointer[tls.Certificate] // SPIFFE client certificate; set only during the first login
 	if w.SPIFFE {
 		cert, err := fetchSVID(s.Ctx)
 		if err != nil {
@@ -294,7 +296,9 @@ func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *w
 		case svid.Load() != nil:
 			return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: w.As})
 		}
-		return w.Login(ctx, s, cfg, 0) // only a new TLS handshake can present a new SVID
+		// Log in over a new connection. The certificate (SVID) may have been rotated, and a new
+		// certificate requires a new TLS handshake.
+		return w.Login(ctx, s, cfg, 0)
 	}
 	if _, err := tokens.get(s.Ctx); err != nil {
 		cl.Close()
@@ -320,8 +324,8 @@ type workloadTokens struct {
 	maxExpiry, credentialEnd int64
 }
 
-// loginQueueTimeout is how long a job waits in the login queue when many jobs log in from one
-// address.
+// loginQueueTimeout is how long a job waits for its turn to log in. Logins are queued when many
+// jobs log in from one address.
 const loginQueueTimeout = 10 * time.Minute
 
 // retryLogin is the pause after a failed login while the old token is still valid.
@@ -335,7 +339,9 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 		return t.token, nil
 	}
 	if t.token != "" && t.needsValidToken && !now.Before(t.expires) {
-		return t.token, nil // an expired token can still renew its leases
+		// A new login requires a valid token, and this token has expired. Return it anyway, because
+		// the cluster still accepts it for renewing the leases that it obtained.
+		return t.token, nil
 	}
 	if err := t.refresh(ctx); err != nil {
 		if t.token != "" && now.Before(t.expires) {
@@ -367,7 +373,7 @@ func (c *Job) InheritedEnv() []string {
 }
 
 // Connect returns an authenticated client. Any token that it obtains stays in memory. The login and
-// later calls share one connection, because a new one costs three round trips.
+// later calls share one connection, because opening another connection costs three round trips.
 func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
 		return s.Connect()
@@ -421,7 +427,7 @@ func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.
 }
 
 // WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate issued by
-// the cluster's CA. For an SVID, the argument "as" selects the workload. The TTL is in seconds, and
+// the cluster's CA. For an SVID, the `as` argument selects the workload. The TTL is in seconds, and
 // 0 means the default.
 func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
 	if cert, err := cfg.Certificate(); err == nil && isSVID(cert) {

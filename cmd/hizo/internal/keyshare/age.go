@@ -13,11 +13,11 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Each key holder has an age identity (a private key). The holder's Shamir share of the unseal key
-// is encrypted to that identity.
+// Each key holder has a private key for the age encryption tool, called an age identity. The
+// holder's Shamir share of the unseal key is encrypted so that only this identity can decrypt it.
 
-// ParseRecipients parses the --operator flags. Each value is an age recipient, or @FILE for a file
-// that contains a recipient.
+// ParseRecipients parses the --key-holder flags. Each value is an age recipient (a public key), or
+// @FILE for a file that contains a recipient.
 func ParseRecipients(flags []string) ([]string, error) {
 	var out []string
 	for _, f := range flags {
@@ -25,14 +25,15 @@ func ParseRecipients(flags []string) ([]string, error) {
 		if path, ok := strings.CutPrefix(f, "@"); ok {
 			b, err := cli.ReadFile(path, 64<<10)
 			if err != nil {
-				return nil, fmt.Errorf("--operator: %w", err)
+				return nil, fmt.Errorf("--key-holder: %w", err)
 			}
 			text = string(b)
 		}
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil || len(parsed) != 1 {
 			return nil, errors.New(
-				"--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` generates them")
+				"--key-holder takes one age recipient (age1…), or @FILE with one: " +
+					"`hizo operator keygen` generates them")
 		}
 		for line := range strings.Lines(text) {
 			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {

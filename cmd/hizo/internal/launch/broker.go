@@ -16,8 +16,8 @@ type BrokerFlags struct {
 	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 
-// NewBroker returns a broker and a function that closes it. The broker's sockets are created below
-// the given directory, or on any tmpfs if the directory is "".
+// NewBroker returns a credential proxy (a broker) and a function that closes it. The broker's
+// sockets are created below the directory `under`, or on any tmpfs if `under` is "".
 func (f *BrokerFlags) NewBroker(
 	s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any),
 ) (*broker.Broker, func()) {
@@ -36,7 +36,8 @@ func (f *BrokerFlags) NewBroker(
 			note("hizo: could not notify the cluster that this broker has stopped (%v): its leases last until they expire", err)
 		}
 		if dir != nil {
-			_ = dir.Close() // the directory holds no secrets, and the next run removes any leftovers
+			// ignore the error: the directory holds no secrets, and the next run removes leftovers
+			_ = dir.Close()
 		}
 	}
 }

@@ -39,7 +39,8 @@ const (
 // closeTimeout limits how long the cleanup after a run waits for the cluster.
 const closeTimeout = 10 * time.Second
 
-// CloseSource revokes the leases and unregisters the consumer.
+// CloseSource cleans up after a run. It revokes the run's leases and tells the cluster that the run
+// no longer uses its secrets.
 func CloseSource(s *cli.Session, source *values.Cluster) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
 	defer cancel()
@@ -49,8 +50,8 @@ func CloseSource(s *cli.Session, source *values.Cluster) {
 	}
 }
 
-// CannotStart reports a command that the system did not start, with the exit code that shells use.
-// It returns any other error as it is.
+// CannotStart handles an error from starting a command. If the system could not start the command,
+// it reports that with the exit code that a shell would use. It returns any other error unchanged.
 func CannotStart(s *cli.Session, command string, err error) error {
 	if e, ok := errors.AsType[*exec.Error](err); ok {
 		err = e.Err

@@ -18,18 +18,18 @@ import (
 // Replacement is written in place of a masked value, or of several adjacent values.
 const Replacement = "****"
 
-// piece is the maximum length of a pattern in bytes, which also bounds the buffered output. Longer
-// values are split into several patterns.
+// piece is the maximum length of a search pattern, in bytes. Longer values are split into several
+// patterns. This also limits how much output is buffered.
 const piece = 4 << 10
 
-// Patterns are the byte strings to hide. They hold secret values, so Wipe them after use.
+// Patterns are the byte strings to hide. They hold secret values, so call Wipe after use.
 type Patterns struct {
 	nodes []node
 	root  [256]int32
 }
 
-// node is a node of the trie. Its children are a linked list, because most nodes have one child
-// only.
+// node is a node of the trie of patterns. Its children form a linked list, because most nodes have
+// only one child.
 type node struct {
 	child, sibling int32 // node indexes; 0 means none, because the root (node 0) is never a child
 	fail           int32
@@ -108,7 +108,7 @@ func (p *Patterns) next(at int32, b byte) int32 {
 	}
 }
 
-// link computes the failure links in order of depth.
+// link computes the Aho-Corasick failure link of each node, in breadth-first order.
 func (p *Patterns) link() {
 	queue := []int32{0}
 	for i := 0; i < len(queue); i++ {
@@ -138,7 +138,7 @@ type Masker struct {
 
 	mu      sync.Mutex
 	at      int32
-	pending []byte // buffered bytes that may belong to a value; no longer than the depth of the current trie node
+	pending []byte // buffered bytes that may be the start of a pattern
 	hidden  []bool // whether each pending byte is masked
 	open    bool   // whether the output currently ends with a Replacement
 	out     []byte
@@ -147,7 +147,8 @@ type Masker struct {
 // Masker creates a Masker that writes to w.
 func (p *Patterns) Masker(w io.Writer) *Masker { return &Masker{p: p, w: w} }
 
-// Write masks b and writes all bytes that can no longer belong to a value.
+// Write masks b and writes the result. It holds back trailing bytes that could be the start of a
+// secret value.
 func (m *Masker) Write(b []byte) (int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -156,8 +157,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 		m.pending = append(m.pending, c)
 		m.hidden = append(m.hidden, false)
 		state := &m.p.nodes[m.at]
-		// If a pattern of length L ends here, the previous state had a depth of at least L-1, so
-		// all bytes of the pattern are still buffered.
+		// Mark the bytes of the pattern that ends here as hidden. None of them has been written
+		// yet, because bytes stay buffered as long as they match the start of a pattern.
 		for i := len(m.hidden) - int(state.match); i < len(m.hidden); i++ {
 			m.hidden[i] = true
 		}
@@ -166,8 +167,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 	return len(b), m.flush()
 }
 
-// Close writes the bytes that were held back, because a mere prefix of a value is not masked. It
-// does not close the underlying writer.
+// Close flushes the buffered bytes. Bytes that match only the beginning of a value are written
+// unmasked. It does not close the underlying writer.
 func (m *Masker) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

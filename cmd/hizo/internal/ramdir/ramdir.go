@@ -2,8 +2,8 @@
 // files are in a private directory on a tmpfs. On macOS and Windows that directory is on the disk.
 //
 // Failure model: Close removes the directory. If this process is killed first, a guard process
-// removes it. The guard is a second instance of this program that waits for the first to exit.
-// Files remain only if both are killed, and the next run then removes them (Sweep). The kernel may
+// removes it. The guard is a second instance of this program that waits for this process to exit.
+// If both processes are killed, the files remain until the next run calls Sweep. The kernel may
 // swap a tmpfs to disk.
 package ramdir
 
@@ -21,10 +21,12 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// GuardCommand is the hidden command that starts the guard. Its argument is the directory.
+// GuardCommand is the hidden subcommand that runs the guard process, which removes a directory if
+// its creator is killed. The subcommand's argument is that directory.
 const GuardCommand = "__guard"
 
-// prefix starts the name of every directory. The guard removes no other directories.
+// prefix starts the name of every directory that this package creates. The guard process removes
+// only directories with this prefix.
 const prefix = "hizo-run-"
 
 // onDisk is true on macOS and Windows, which have no tmpfs. Any directory is accepted there, and
@@ -39,7 +41,7 @@ type Dir struct {
 	path      string
 	guardPipe *os.File // closing this pipe makes the guard process remove the directory
 	guard     *exec.Cmd
-	lock      *os.File // lock that protects the directory from Sweep
+	lock      *os.File // file lock that keeps Sweep from removing the directory while it is in use
 }
 
 // candidates returns the directories where a user normally has a tmpfs.
@@ -85,7 +87,8 @@ func New(under string) (*Dir, error) {
 	return nil, ErrNoMemory
 }
 
-// startGuard starts the guard in its own session, so that terminal signals do not kill it.
+// startGuard starts the guard process, which removes the directory if this process is killed. The
+// guard runs in its own session, so that terminal signals do not kill it too.
 func (d *Dir) startGuard() error {
 	r, w, err := os.Pipe()
 	if err != nil {

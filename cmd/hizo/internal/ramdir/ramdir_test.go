@@ -113,7 +113,7 @@ func TestGuardOutlivesItsParent(t *testing.T) {
 	}
 }
 
-func TestDiskIsRefused(t *testing.T) {
+func TestDiskIsRejected(t *testing.T) {
 	if _, err := ramdir.New("/proc"); err == nil || !strings.Contains(err.Error(), "not written to disk") {
 		t.Errorf("got %v", err)
 	}

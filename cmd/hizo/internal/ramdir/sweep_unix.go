@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockedSuffix marks a directory that is locked while in use. The suffix is added after the lock is
-// taken, so that Sweep never removes a directory that is being created.
+// lockedSuffix is appended to a directory's name once the creating process has locked the
+// directory. Sweep considers only directories with this suffix, so it never removes a directory
+// that was just created and is not locked yet.
 const lockedSuffix = ".locked"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's new
@@ -42,12 +43,13 @@ func lock(path string) (*os.File, error) {
 	return f, nil
 }
 
-// Sweep removes the directories left by killed runs, in the default locations and below the given
-// ones. It removes those of this user, or of all users if run as root.
+// Sweep removes the directories left behind by killed runs. It searches the default locations and
+// the given directories. It removes only this user's directories, or those of all users if run as
+// root.
 func Sweep(under ...string) error {
 	var errs []error
 	for _, dir := range append(candidates(), under...) {
-		entries, _ := os.ReadDir(dir) // most candidate directories do not exist
+		entries, _ := os.ReadDir(dir) // ignore the error: most candidate directories do not exist
 		for _, e := range entries {
 			if strings.HasPrefix(e.Name(), prefix) && strings.HasSuffix(e.Name(), lockedSuffix) {
 				errs = append(errs, removeUnused(filepath.Join(dir, e.Name())))

@@ -22,8 +22,8 @@ func hold(path string) (string, *os.File, error) {
 	return path, f, err
 }
 
-// Sweep removes the directories that killed runs of this user have left, in the default location
-// and below the given ones.
+// Sweep removes the directories left behind by this user's killed runs. It searches the default
+// location and the given directories.
 func Sweep(under ...string) error {
 	var errs []error
 	for _, dir := range append(candidates(), under...) {
@@ -50,7 +50,7 @@ func removeUnused(path string) error {
 	if err := errors.Join(removeAll(path), windows.CloseHandle(lock)); err != nil {
 		return err
 	}
-	_ = os.Remove(path + lockSuffix) // another run may be removing it too
+	_ = os.Remove(path + lockSuffix) // ignore the error: another run may be removing the lock file too
 	return nil
 }
 

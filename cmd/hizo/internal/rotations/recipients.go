@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// AddRecipients adds a row for each identity that received a value of a rotated secret and does not
-// watch it.
+// AddRecipients adds a row for each identity that received a value of the rotated secret but does
+// not watch the secret for changes.
 func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	for _, e := range r.GetRecipients() {
 		t.Add("recipient", recipientText(e, e.GetOld()))
@@ -20,8 +20,8 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	}
 }
 
-// noteRecipients prints the identities that received the value that a rotation is replacing. It
-// takes the rotation's state from before the rotation started.
+// noteRecipients prints the identities that received the secret value that a rotation is replacing.
+// The `before` argument is the rotation's status from before the rotation started.
 func noteRecipients(s *cli.Session, before *hizov1.Rotation) {
 	unknown := false
 	for _, e := range before.GetRecipients() {

@@ -18,9 +18,10 @@ import (
 
 // File is the parsed content of a secrets file.
 type File struct {
-	Format  string
-	Secrets map[string]Secret // secrets by path relative to the import's destination; "" is the destination itself
-	Notes   []string          // warnings for the user
+	Format string
+	// keyed by path relative to the import's destination; "" is the destination itself
+	Secrets map[string]Secret
+	Notes   []string // warnings for the user
 }
 
 var (
@@ -29,9 +30,9 @@ var (
 	looksCSV    = regexp.MustCompile(`^Key,Value\r?\n`)
 )
 
-// Parse reads a file. The format is "env", "json" or "yaml" for plain names and values, or "auto",
-// which also recognizes exports. The result has at least one secret, and each secret has at least
-// one field.
+// Parse parses a secrets file. The format is "env", "json" or "yaml" for plain names and values.
+// The format "auto" detects these formats, and also the exports of other tools. The result has at
+// least one secret, and each secret has at least one field.
 func Parse(text []byte, format string) (*File, error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if !utf8.Valid(text) {
@@ -62,7 +63,8 @@ func Parse(text []byte, format string) (*File, error) {
 // add adds a field to a secret.
 func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	s := f.Secrets[path]
-	if _, err := name.Field(field); err != nil { // do not quote the name: in a malformed file it could be a value
+	// keep the name out of the error: in a malformed file it could be a secret value
+	if _, err := name.Field(field); err != nil {
 		return fmt.Errorf("the name of field number %d is not valid: use up to %d letters, digits, '-', '_' and '.'",
 			len(s.Fields)+1, name.MaxField)
 	}
@@ -157,13 +159,14 @@ func (f *File) object(path string, doc []byte) error {
 
 func (f *File) addJSON(path, field string, raw json.RawMessage) error {
 	var text string
-	if json.Unmarshal(raw, &text) == nil { // a string, or null
+	if json.Unmarshal(raw, &text) == nil { // succeeds for a JSON string and for null
 		return f.add(path, field, []byte(text), string(raw) == "null")
 	}
 	return f.add(path, field, marshal(raw), true)
 }
 
-// Literal reads a JSON object in which "$base64" and "$json" have no special meaning.
+// Literal parses a JSON object as a secret. Unlike Parse, it gives the keys "$base64" and "$json"
+// no special meaning.
 func Literal(doc []byte) (Secret, error) {
 	f := &File{Secrets: map[string]Secret{}}
 	err := members(doc, func(field string, raw json.RawMessage) error { return f.addJSON("", field, raw) })

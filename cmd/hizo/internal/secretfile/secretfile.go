@@ -7,10 +7,10 @@
 //	{"$secrets": {"app": {"TOKEN": "text"}, "db/main": {"password": "text"}}}
 //
 // {"$json": VALUE} stands for the JSON value VALUE. It escapes an object that could be mistaken for
-// one of these forms.
+// a "$base64", "$secrets" or "$json" wrapper.
 //
-// Errors never contain a secret value. Errors from the JSON and YAML libraries can, so only their
-// positions are reported.
+// Errors never contain a secret value. Errors from the JSON and YAML libraries may quote the input,
+// so this package reports only the position of such an error.
 package secretfile
 
 import (
@@ -29,7 +29,7 @@ import (
 // Secret is the content of one secret version.
 type Secret struct {
 	Fields map[string][]byte
-	JSON   []string // sorted names of the fields that hold non-string JSON values; null is stored as empty
+	JSON   []string // sorted names of the fields whose values are non-string JSON; an empty value means null
 }
 
 // Names returns the sorted names of the fields.
@@ -50,7 +50,8 @@ func (s Secret) Object() json.RawMessage {
 			out[field] = map[string]string{"$base64": base64.StdEncoding.EncodeToString(value)}
 		case isJSON && len(value) == 0:
 			out[field] = nil
-		case !isJSON || !json.Valid(value): // a rotation may have replaced a JSON number with plain text
+		// a field marked as JSON can hold plain text after a rotation has replaced its value
+		case !isJSON || !json.Valid(value):
 			out[field] = string(value)
 		case has(value, "$base64") || has(value, "$json"):
 			out[field] = map[string]json.RawMessage{"$json": value}
@@ -74,7 +75,8 @@ func Marshal(secrets map[string]Secret) []byte {
 	return marshal(map[string]any{"$secrets": objects})
 }
 
-// marshal encodes strings, valid JSON, and maps of those types, for which encoding cannot fail.
+// marshal encodes v as JSON. The value must be a string, valid JSON, or a map of those types, so
+// that encoding cannot fail.
 func marshal(v any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)

@@ -37,7 +37,7 @@ func recognize(doc []byte) string {
 }
 
 // export parses one JSON document that the given tool exported. If the file contains several
-// documents, each named secret is stored under its name as the path.
+// documents, the name of each secret is used as its path.
 func (f *File) export(tool string, doc []byte, several bool) error {
 	switch tool {
 	case "Hizo":
@@ -58,8 +58,8 @@ func (f *File) export(tool string, doc []byte, several bool) error {
 	return f.object("", doc)
 }
 
-// vault reads `vault kv get -format=json`. Version 2 of the engine has the fields one level deeper
-// than version 1.
+// vault parses the output of `vault kv get -format=json`. Version 2 of Vault's KV engine nests the
+// fields one level deeper than version 1.
 func (f *File) vault(doc []byte) error {
 	var outer, inner struct{ Data, Metadata json.RawMessage }
 	if err := decode(doc, &outer); err != nil {
@@ -74,7 +74,8 @@ func (f *File) vault(doc []byte) error {
 	return f.object("", inner.Data)
 }
 
-// doppler reads `doppler secrets --json`. `doppler secrets download` writes plain names and values.
+// doppler parses the output of `doppler secrets --json`. The output of `doppler secrets download`
+// needs no special parser, because it holds plain names and values.
 func (f *File) doppler(doc []byte) error {
 	return members(doc, func(field string, raw json.RawMessage) error {
 		var v struct{ Computed *string }
@@ -89,7 +90,7 @@ func (f *File) doppler(doc []byte) error {
 	})
 }
 
-// infisical reads `infisical export --format=json`.
+// infisical parses the output of `infisical export --format=json`.
 func (f *File) infisical(doc []byte) error {
 	var list []struct{ Key, Value string }
 	err := decode(doc, &list)
@@ -99,7 +100,7 @@ func (f *File) infisical(doc []byte) error {
 	return err
 }
 
-// aws reads `aws secretsmanager get-secret-value` and `batch-get-secret-value`.
+// aws parses the output of `aws secretsmanager get-secret-value` and `batch-get-secret-value`.
 func (f *File) aws(doc []byte, several bool) error {
 	var v struct {
 		Name, SecretString, NextToken string
@@ -133,14 +134,14 @@ func (f *File) aws(doc []byte, several bool) error {
 	return f.add(path, "value", []byte(v.SecretString), false)
 }
 
-// onePassword reads `op item get --format json`.
+// onePassword parses the output of 1Password's `op item get --format json`.
 func (f *File) onePassword(doc []byte, several bool) error {
 	var item struct {
 		Title  string
 		Files  []struct{}
 		Fields []struct {
 			ID, Label string
-			Value     *string // nil for unused fields of the item's template
+			Value     *string // nil if the field was left blank in 1Password
 			Section   struct{ Label string }
 		}
 	}
@@ -175,7 +176,8 @@ var (
 	notInPath     = regexp.MustCompile(`[^\pL\pN/_.+=:,-]+`)
 )
 
-// pathOf returns the path of a secret that has a name in another tool.
+// pathOf returns the Hizo path for a secret that another tool exported under the given title. If
+// the file holds only one secret, the path is "".
 func (f *File) pathOf(title string, several bool) (string, error) {
 	if !several {
 		return "", nil

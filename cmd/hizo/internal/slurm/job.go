@@ -41,14 +41,16 @@ var jobName = regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
 
 func (j Job) name() string { return j.ID + "@" + j.Node }
 
-// JobOf reads the variables that slurmd gives to Prolog and Epilog.
+// JobOf builds a Job from the environment variables that Slurm passes to the Prolog and Epilog, the
+// scripts that it runs before and after each job.
 func JobOf(getenv func(string) string) (Job, error) {
 	uid, err := strconv.ParseUint(getenv("SLURM_JOB_UID"), 10, 32)
 	j := Job{
 		ID: getenv("SLURM_JOB_ID"), Node: getenv("SLURMD_NODENAME"), UID: uint32(uid),
 		User: getenv("SLURM_JOB_USER"), Partition: getenv("SLURM_JOB_PARTITION"),
 	}
-	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) { // system calls interpret the maximum UID as "no change"
+	// reject the maximum UID, which system calls interpret as "do not change the user"
+	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) {
 		return Job{},
 			errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
 	}
@@ -69,14 +71,15 @@ func (j Job) Begin(runDir, token string) error {
 		return err
 	}
 	path := filepath.Join(dir, tokenFile)
-	// neverRead later checks whether the access time is still 0
+	// Set the access time to 0, so that neverRead can later tell whether the job has read the
+	// token.
 	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID))
 }
 
 // End removes the files that Begin wrote. It returns the job as Begin recorded it, because Slurm
-// may give the Epilog less information. The second result is false if the token was never read.
-// Jobs that do not use Hizo must neither wait for the cluster nor fill its audit log with failed
-// logins.
+// may provide less information after a job (in the Epilog) than before it (in the Prolog). The
+// `used` result is false if the job never read its token. The caller can then skip contacting the
+// cluster, which avoids a delay and a failed login in the audit log.
 func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	dir := filepath.Join(runDir, j.name())
 	if err := onlyRootWrites(dir); errors.Is(err, fs.ErrNotExist) {
@@ -94,9 +97,9 @@ func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	return begun, used, err
 }
 
-// ExportAll returns an environment in which srun passes all variables on to its tasks. In a job
-// that was submitted with --export=NONE or --export=NAME, srun would drop the injected ones
-// silently. The flag --export of srun still wins.
+// ExportAll returns a copy of env that makes srun pass all variables on to its tasks. Otherwise, in
+// a job submitted with --export=NONE or --export=NAME, srun would silently drop the injected
+// variables. An explicit --export flag on srun still takes precedence.
 func ExportAll(env []string) []string {
 	env = slices.Clone(env)
 	for i, entry := range env {

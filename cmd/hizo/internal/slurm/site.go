@@ -1,9 +1,9 @@
 // Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it
 // logs in as a workload.
 //
-// Prolog and Epilog run as root on machines with untrusted users. So they use only directories that
-// only root can write to, and read nothing that a job has written. The user's files are removed by
-// a process running as that user.
+// Slurm runs the Prolog script before each job and the Epilog script after it. Both run as root on
+// machines with untrusted users. So they use only directories that only root can write to, and read
+// nothing that a job has written. The user's files are removed by a process running as that user.
 //
 // Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time
 // limit, report errors to syslog, and always exit with 0. After a failed Prolog the job has no
@@ -32,10 +32,11 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// Files in a site's directory, next to the prolog, task-prolog and epilog scripts.
+// Names of the files in the directory that Site.Write fills. The prolog, task-prolog and epilog
+// scripts are in the same directory.
 const (
-	PublicKeys = "jwks.json"  // for `hizo auth issuer put`
-	Settings   = "slurm.conf" // for Slurm
+	PublicKeys = "jwks.json"  // public keys, to be registered with `hizo auth issuer put`
+	Settings   = "slurm.conf" // settings to include in Slurm's configuration
 	keyFile    = "key.json"   // the private key as a JWK; only root can read it
 	siteFile   = "site.json"
 	caFile     = "ca.pem"
@@ -45,9 +46,9 @@ const (
 type Site struct {
 	Issuer        string   `json:"issuer"`
 	Audience      string   `json:"audience"`
-	MaxAgeSeconds int64    `json:"max_age_seconds"` // of tokens
-	Addrs         []string `json:"addrs"`           // of Hizo's nodes
-	CA            []byte   `json:"-"`               // PEM
+	MaxAgeSeconds int64    `json:"max_age_seconds"` // lifetime of a job's token
+	Addrs         []string `json:"addrs"`           // addresses of the Hizo nodes
+	CA            []byte   `json:"-"`               // the Hizo cluster's CA certificate, in PEM
 
 	key jose.JSONWebKey
 }
@@ -86,8 +87,9 @@ PrologFlags=Alloc
 // plain matches text that is safe in slurm.conf and between single quotes.
 var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
 
-// Write writes all files of a site to dir, and keeps an existing signing key. The program argument
-// is the path of hizo on the Slurm nodes. Both paths must be absolute, and writable only by root.
+// Write writes the site's configuration files and scripts to dir. It keeps an existing signing key.
+// The `program` argument is the path of hizo on the Slurm nodes. Both paths must be absolute, and
+// writable only by root.
 func (s Site) Write(dir, program string) error {
 	addrs := strings.Join(s.Addrs, ",")
 	for _, text := range []string{dir, program, addrs, s.Issuer} {
@@ -140,8 +142,9 @@ func Open(dir string) (*Site, error) {
 	return s, err
 }
 
-// Sign returns the ES256-signed token of a job on its node. The subject identifies the job, because
-// every login records the subject, whichever other claims the binding keeps.
+// Sign returns an ES256-signed JWT for a job on its node. The token's subject is JOB@NODE. Every
+// login writes the subject to the audit log, so the job can be identified there even if no other
+// claims are recorded.
 func (s *Site) Sign(j Job) (string, error) {
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: s.key}, nil)
 	if err != nil {

@@ -22,7 +22,7 @@ func rootsDir(t *testing.T) string {
 	return dir
 }
 
-func TestJobOfRefusesOddNames(t *testing.T) {
+func TestJobOfRejectsOddNames(t *testing.T) {
 	for _, c := range []struct {
 		id, node, uid string
 		ok            bool

@@ -37,8 +37,8 @@ func onlyRootReplaces(path string) error {
 	return belongsToRoot(parent, fs.ModeSticky)
 }
 
-// belongsToRoot checks that root owns a file, and that others can write to it only if its mode
-// includes allowedBit.
+// belongsToRoot checks that root owns a file and that no other user can write to it. Write access
+// for other users is tolerated if the file's mode includes allowedBit, such as the sticky bit.
 func belongsToRoot(path string, allowedBit fs.FileMode) error {
 	st, err := os.Lstat(path)
 	switch {
@@ -53,8 +53,8 @@ func belongsToRoot(path string, allowedBit fs.FileMode) error {
 }
 
 // grantRead lets one user read a root-owned file through a POSIX ACL (acl(5), encoded as in
-// linux/posix_acl_xattr.h). On file systems without ACLs it falls back to chown, which would let
-// the user write to the file and fill /run.
+// linux/posix_acl_xattr.h). On file systems without ACLs it falls back to chown. An ACL is
+// preferred, because a user who owns the file could also write to it and fill up /run.
 func grantRead(path string, uid uint32) error {
 	const version, owner, user, group, mask, others, readable = 2, 0x01, 0x02, 0x04, 0x10, 0x20, 4
 	acl, err := binary.Append([]byte{version, 0, 0, 0}, binary.LittleEndian, []struct {

@@ -52,8 +52,8 @@ func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 	return cred, failed
 }
 
-// socketID, diagRequest and diagResponse are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg
-// of sock_diag(7).
+// socketID, diagRequest and diagResponse mirror the C structs inet_diag_sockid, inet_diag_req_v2
+// and inet_diag_msg of sock_diag(7).
 type socketID struct {
 	Ports     [2][2]byte // source and destination port, big-endian
 	Addresses [2][16]byte
@@ -77,7 +77,8 @@ type diagResponse struct {
 
 // loopbackUID asks the kernel who owns the other end of a TCP connection within this machine.
 func loopbackUID(conn *net.TCPConn) (uint32, error) {
-	// INET_DIAG_NOCOOKIE: match the socket by address only
+	// The cookie value is INET_DIAG_NOCOOKIE, which makes the kernel look up the socket by address
+	// only.
 	req := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: math.MaxUint64}}
 	req.NlMsghdr = unix.NlMsghdr{
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST,
@@ -108,8 +109,8 @@ func loopbackUID(conn *net.TCPConn) (uint32, error) {
 	if err == nil {
 		_, err = binary.Decode(buffer[:n], binary.NativeEndian, &got)
 	}
-	// The kernel reports UID 0 for a closed socket, and returns a listener on the same port for a
-	// socket that no longer exists.
+	// Reject two misleading responses. For a closed socket, the kernel reports UID 0 (and inode 0).
+	// For a socket that no longer exists, it reports a listener on the same port instead.
 	if err == nil && (got.Type != unix.SOCK_DIAG_BY_FAMILY || got.Inode == 0 || got.ID.Ports != req.ID.Ports) {
 		err = errors.New("no process of this machine has the other end of the connection")
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 )
 
-// masked returns a writer to out that masks the same values as the command's own output, and a
-// function that closes it.
+// masked wraps the `out` file in a writer that hides the secret values in cmd.Masks. It also
+// returns a function that closes the writer.
 func masked(cmd child.Command, out *os.File) (io.Writer, func()) {
 	if cmd.Masks == nil || out == nil {
 		if out == nil {

@@ -6,7 +6,8 @@ import (
 	"syscall"
 )
 
-// Kind is the type of reaction to changed values. Secret files are updated for every kind.
+// Kind says how to react when secret values change. Secret files are updated regardless of the
+// kind.
 type Kind int
 
 // Kinds of reaction.

@@ -1,4 +1,4 @@
-// Package supervise keeps a command running while its values change.
+// Package supervise runs a command and reacts when the secret values that the command uses change.
 //
 // It reacts to a change only if the bytes of a value differ. It first waits for a random delay (the
 // splay), so that a thousand jobs do not react at once. Then it replaces the files and performs the
@@ -6,10 +6,10 @@
 // group, SIGKILL after the grace period, then a new start). If the command exits on its own,
 // supervision ends with its exit code; the command is not restarted.
 //
-// A new version counts as in use once everything that received the old value has the new one. For a
-// file, that is after it is replaced and the signal is sent. For a variable, it is after the
-// command is restarted, or after a reload command, which gets the new values in its environment,
-// exits with 0. Until then the old version counts as in use.
+// The old version of a secret counts as in use until everything that received it has the new value.
+// A value in a file has switched once the file is replaced and the signal is sent. A value in an
+// environment variable has switched once the command is restarted, or once a reload command has
+// exited with 0. A reload command gets the new values in its environment.
 package supervise
 
 import (
@@ -42,7 +42,7 @@ type Config struct {
 	Job        Job
 	Supervisor *child.Supervisor
 	First      *values.Set        // initial values
-	Updates    <-chan *values.Set // updated values; nil if they are not watched
+	Updates    <-chan *values.Set // delivers new values; nil if changes are not watched
 	InUse      func(versions map[string]uint32)
 	OnChange   Reaction
 	Splay      time.Duration  // maximum random delay before reacting to a change
@@ -57,8 +57,8 @@ type supervision struct {
 	Config
 	child   *child.Child
 	inUse   *values.Set // values that the command currently uses
-	applied *values.Set // values of the last reaction; the command may not use all of them yet
-	pending *values.Set // newer values that still await a reaction
+	applied *values.Set // values that triggered the last reaction; the command may not use all of them yet
+	pending *values.Set // newer values that have not been delivered to the command yet
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
@@ -78,7 +78,8 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 		return child.Status{}, err
 	}
 	for {
-		// During a restart, the old child's exit is reported on s.stopped.
+		// During a restart, ignore the child's Done channel. The old child's exit is then reported
+		// on s.stopped.
 		done := s.child.Done()
 		if s.stopped != nil {
 			done = nil
@@ -157,7 +158,7 @@ func (s *supervision) changed(set *values.Set) {
 	}
 }
 
-// startSplay starts the splay timer.
+// startSplay starts the timer for the random delay (the splay) before reacting to a change.
 func (s *supervision) startSplay() {
 	if s.Splay <= 0 {
 		s.splay = time.After(0)
@@ -166,7 +167,8 @@ func (s *supervision) startSplay() {
 	s.splay = time.After(rand.N(s.Splay))
 }
 
-// applyPending reacts to the pending values.
+// applyPending performs the configured reaction, such as a restart, for the new values in
+// s.pending.
 func (s *supervision) applyPending(ctx context.Context) {
 	set := s.pending
 	if set == nil {
@@ -209,7 +211,7 @@ func (s *supervision) applyPending(ctx context.Context) {
 	s.recordUse(s.merged(set, s.Job.Live))
 }
 
-// restart stops the child in the background. Run starts the next one.
+// restart stops the child in the background. Run starts the next child once this child has exited.
 func (s *supervision) restart() {
 	select {
 	case <-s.child.Done(): // the command has just exited on its own
@@ -220,8 +222,9 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the values in use, updated from set for each variable for which the live function
-// returns true.
+// merged returns the values that the running command uses once the new values in `set` are applied.
+// A variable takes its new value if the `live` function returns true for it, or if its bytes are
+// unchanged. Other variables keep their old values.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
 	out := &values.Set{Offline: set.Offline}
 	for _, v := range set.Values {
@@ -232,7 +235,8 @@ func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Se
 			out.Values = append(out.Values, old)
 		}
 	}
-	for _, old := range s.inUse.Values { // keep removed values that the command still has
+	// a removed variable still counts as in use if the running command has its old value
+	for _, old := range s.inUse.Values {
 		if _, ok := set.Get(old.Name); !ok && !live(old.Name) {
 			out.Values = append(out.Values, old)
 		}
@@ -248,7 +252,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 		return
 	}
 	for _, f := range cmd.Files {
-		f.Close() // the running command has its own descriptors
+		f.Close() // these files are not needed, because no new child is started
 	}
 	s.reloaded, s.reloading = make(chan error, 1), set
 	run, cancel := context.WithTimeout(ctx, s.Grace)

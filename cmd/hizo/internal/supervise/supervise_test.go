@@ -285,8 +285,8 @@ func TestSignal(t *testing.T) {
 	}
 }
 
-// Without a reaction, the files are kept up to date and the user is notified, but the command is
-// left alone.
+// If no reaction to changes is configured, the files are kept up to date and the user is notified,
+// but the command is left alone.
 func TestKeep(t *testing.T) {
 	x := start(t, "plain", supervise.Config{})
 	x.line("run one uno")

@@ -12,7 +12,7 @@ import (
 // ParseSignal accepts only "TERM", the default for stopping a command.
 func ParseSignal(name string) (syscall.Signal, error) {
 	if name != "TERM" {
-		return 0, errors.New("there are no signals on Windows: leave this flag out")
+		return 0, errors.New("signals are not supported on Windows: omit this flag")
 	}
 	return syscall.SIGTERM, nil
 }

@@ -14,7 +14,8 @@ import (
 
 // Cluster is a Source that gets its values from a cluster.
 type Cluster struct {
-	// Broker resolves references to upstreams. Set it before the first Fetch.
+	// Broker resolves hizo-connect:// references to the connection details of the local credential
+	// proxy. Set it before the first Fetch.
 	Broker func(context.Context, name.ConnectReference) (string, error)
 
 	job     Job
@@ -24,21 +25,22 @@ type Cluster struct {
 	baseCtx context.Context // context of the watches
 	end     context.CancelFunc
 
-	// Results of the last Fetch. The goroutine that fetches owns them.
-	have     map[string]uint32 // fetched version of each secret that is referenced without a version
+	// These fields hold the results of the last Fetch. Only the goroutine that calls Fetch may
+	// access them.
+	have     map[string]uint32 // fetched version of each secret, except where the reference pins a version
 	leased   bool
 	pipeline string
 	warned   []string
 	stream   *stream // open watches, or nil if nothing is watched
 
-	// The goroutine that calls the Uses method owns these fields.
+	// Only the goroutine that calls the Uses method may access these fields.
 	consumer *client.Consumer
 	leave    context.CancelFunc
 	left     chan struct{}
 }
 
-// NewCluster creates a source for job. The caller must close the client, which can be nil if the
-// job needs no values. The note function reports problems with leases and fields to the user.
+// NewCluster creates a source of values for job. The caller must close the client, which can be nil
+// if the job needs no values. The `note` function shows warnings to the user.
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
@@ -52,11 +54,11 @@ func NewCluster(job Job, cluster *client.Client, note func(format string, args .
 func (c *Cluster) Client() *client.Client { return c.cluster }
 
 // Leased reports whether the last Fetch returned a value that is valid only while this process
-// runs: a lease, or the address of its broker.
+// runs: a leased credential, or the address of this process's credential proxy.
 func (c *Cluster) Leased() bool { return c.leased }
 
-// MissingError lists the variables whose encrypted values the pipeline expects from the job, but
-// that the job did not supply.
+// MissingError means that the pipeline expects the job to supply certain encrypted variables, and
+// the job did not.
 type MissingError struct {
 	Pipeline  string
 	Variables []string
@@ -79,7 +81,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	c.have, c.leased = map[string]uint32{}, false
 	request, at := c.job.request()
 	got := &inject.Values{}
-	if len(request.References)+len(request.Sealed) > 0 || request.Pipeline {
+	if len(request.References)+len(request.Encrypted) > 0 || request.Pipeline {
 		var err error
 		if got, err = inject.Fetch(ctx, c.cluster.Secrets(), request); err != nil {
 			return nil, err
@@ -103,7 +105,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 			err = c.compose(ctx, set, w.Name, w.Composed, got.Values[at[i]:])
 		case w.Connect != nil:
 			err = c.connect(ctx, set, w.Name, *w.Connect)
-		case w.Sealed != "":
+		case w.Encrypted != "":
 			v := got.Variables[at[i]]
 			set.Values = append(set.Values, Value{Name: w.Name, Bytes: v.Value.Clone(), Text: v.Source})
 		default:
@@ -113,7 +115,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 			return nil, err
 		}
 	}
-	if err := c.addPipeline(ctx, set, got.Variables[len(request.Sealed):]); err != nil {
+	if err := c.addPipeline(ctx, set, got.Variables[len(request.Encrypted):]); err != nil {
 		return nil, err
 	}
 	if missing := c.missing(got.Missing); len(missing) > 0 {
@@ -123,7 +125,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	return set, nil
 }
 
-// missing filters names, dropping the variables that the job sets in another way.
+// missing returns the given variable names, except those that the job sets itself.
 func (c *Cluster) missing(names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), c.wanted)
 }
@@ -133,7 +135,7 @@ func (c *Cluster) wanted(variable string) bool {
 	return slices.ContainsFunc(c.job.Wants, func(w Want) bool { return w.Name == variable })
 }
 
-// addPipeline adds the variables of the pipeline that the job does not set itself.
+// addPipeline adds the pipeline's variables to set, except those that the job defines itself.
 func (c *Cluster) addPipeline(ctx context.Context, set *Set, variables []inject.Variable) error {
 	for _, v := range variables {
 		if c.wanted(v.Name) {
@@ -178,8 +180,8 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	}
 }
 
-// compose adds a composed variable, whose value is built from several references. The fields slice
-// starts with the values of the variable's secret references.
+// compose adds a composed variable, whose value is built from several references. The `fields`
+// slice must begin with the values of the variable's secret references, in order.
 func (c *Cluster) compose(
 	ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value,
 ) error {

@@ -26,8 +26,9 @@ var (
 	own      = []string{"HIZO_TOKEN", "HIZO_TOKEN_FILE", "HIZO_SECRET_ID", "HIZO_SECRET_ID_FILE"}
 )
 
-// Identity returns the value of a platform identity variable that this program logs in with. It
-// panics if WithoutCredentials would not remove the variable.
+// Identity returns the value of an environment variable that holds a platform identity for logging
+// in. It panics if the variable is not among those that WithoutCredentials removes. The panic keeps
+// a developer from adding a credential variable that child commands would inherit.
 func Identity(variable string) string {
 	if !slices.Contains(platform, variable) {
 		panic(fmt.Sprintf("values: %s is not in the list of variables that commands do not inherit", variable))
@@ -39,7 +40,7 @@ func Identity(variable string) string {
 // cluster. It also removes the variables named in the variadic argument. If keepIdentity is true,
 // the platform's identity variables are kept.
 func WithoutCredentials(env []string, keepIdentity bool, more ...string) []string {
-	var secrets []string // credential values, which a job may have copied into other variables
+	var secrets []string // values of the credential variables, to detect copies in other variables
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
 		if value = strings.TrimSpace(value); value != "" &&
@@ -67,8 +68,8 @@ func listed(names []string, name string) bool {
 // tokenText matches a Hizo token, secret ID or enrollment code (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
-// isForCluster reports whether value is a JWT issued for a Hizo cluster. Such a JWT cannot be
-// recognized by its variable's name, because GitLab lets the job choose the name.
+// isForCluster reports whether value is a JWT issued for a Hizo cluster. It inspects the value
+// because the variable's name is no indication: GitLab lets the job choose any name.
 func isForCluster(value string) bool {
 	parts := strings.Split(value, ".")
 	if len(parts) != 3 {

@@ -48,7 +48,7 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
 	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR")
-	// imports use these variables to read from Vault; they are not Hizo credentials
+	// The import commands use these variables to read from Vault. They are not Hizo credentials.
 	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`)
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
 	var files []string

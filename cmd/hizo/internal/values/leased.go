@@ -13,9 +13,10 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Leases holds the leases of this run, and renews one current lease per role. If the current lease
-// is lost or approaches its role's maximum TTL, the next Fetch issues a new lease. Leases are
-// revoked only by Close, because the command may still be using old leases.
+// Leases holds the leases (temporary credentials) of this run, and keeps renewing one current lease
+// per lease role. If the current lease is lost or approaches its role's maximum TTL, the next Fetch
+// issues a new lease. Leases are revoked only by Close, because the command may still be using old
+// leases.
 type Leases struct {
 	cluster   *client.Client
 	service   hizov1.LeaseServiceClient
@@ -23,12 +24,13 @@ type Leases struct {
 	note      func(format string, args ...any)
 	baseCtx   context.Context // context of the background renewals
 	end       context.CancelFunc
-	ended     chan struct{} // signaled when a lease is dropped
+	ended     chan struct{} // signaled when Drop discards a current lease
 	keeping   sync.WaitGroup
 
 	mu   sync.Mutex
 	held map[name.LeaseRole]*leases.Set // the current lease of each role
-	all  []*leases.Set                  // all leases, including dropped leases
+	// all leases, including those that are no longer current; Close revokes them
+	all []*leases.Set
 }
 
 // NewLeases returns an empty Leases. It issues leases through the given service client, which must
@@ -82,14 +84,15 @@ func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, err
 	return set, nil
 }
 
-// Holds reports whether set is still the current lease of role.
+// Holds reports whether the given lease is still the role's current lease.
 func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.held[role] == set
 }
 
-// keep renews a lease in the background, and drops it shortly before its maximum TTL.
+// keep renews a lease in the background. Shortly before the lease reaches its maximum TTL, keep
+// calls Drop, so that a new lease is issued.
 func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	l.keeping.Go(func() {
 		set.Keep(l.baseCtx, func(role name.LeaseRole, why error) {

@@ -10,8 +10,9 @@ import (
 )
 
 // holder is a lease service client that makes all RPCs for one lease with the token that obtained
-// the lease. Even an expired token can manage its own leases, which matters when the client has no
-// other token. A holder is not safe for concurrent use.
+// the lease. The cluster lets a token manage its own leases even after the token has expired, so
+// the lease can be renewed even if the client cannot log in again. A holder is not safe for
+// concurrent use.
 type holder struct {
 	hizov1.LeaseServiceClient
 	cluster *client.Client

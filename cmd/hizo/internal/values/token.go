@@ -12,8 +12,8 @@ import (
 const minRenewalInterval = 10 * time.Second
 
 // KeepToken renews the client's token whenever half of its remaining lifetime has passed. It
-// returns when ctx is done or the token can no longer be renewed. It closes the given channel after
-// it has told the user the token's maximum expiry, or has failed to look that up.
+// returns when ctx is done or the token can no longer be renewed. It first prints the token's
+// maximum expiry, and closes the `reported` channel once that is printed or the lookup has failed.
 func KeepToken(
 	ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), reported chan<- struct{},
 ) {
@@ -25,7 +25,8 @@ func KeepToken(
 			break
 		}
 		told()
-		if !Sleep(ctx, pause) { // the error is not reported here, because fetching the values reports the same error
+		// the error is not shown here, because fetching the secrets fails with the same error
+		if !Sleep(ctx, pause) {
 			return
 		}
 	}

@@ -23,11 +23,12 @@ type Value struct {
 	Pinned bool
 	// Leased is true if the value was issued for this run and is valid only during it.
 	Leased bool
-	// Brokered is true if the value is a broker's address, which is not secret.
+	// Brokered is true if the value is the address of the local credential proxy, which is not
+	// secret.
 	Brokered bool
 	// Text is the reference or encrypted variable that the variable was set to. It is not secret.
 	Text string
-	// Parts are the values from which a composed variable is built.
+	// Parts holds the individual values if the variable's value is composed of several references.
 	Parts []Value
 }
 
@@ -86,8 +87,9 @@ func (s *Set) Changed(old *Set) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Versions returns the version in use of each secret, the oldest if variables use several. Pinned
-// versions are left out, because no rotation waits for them.
+// Versions returns the version in use of each secret. If variables use several versions of one
+// secret, it returns the oldest. It omits values whose reference pins a version, because a rotation
+// does not wait for a job to stop using those.
 func (s *Set) Versions() map[string]uint32 {
 	out := map[string]uint32{}
 	for _, v := range s.WithParts() {
@@ -117,26 +119,28 @@ type Source interface {
 	Await(context.Context) error
 	// Uses tells the cluster which version of each secret is in use.
 	Uses(context.Context, map[string]uint32) error
-	// Outdated reports whether a value was replaced between Fetch and the first call to the Uses
-	// method. Such a value may already be invalid.
+	// Outdated reports whether a secret was rotated or updated between Fetch and the first call of
+	// Uses. The fetched value may then already be invalid.
 	Outdated() bool
-	// Close revokes the leases of this job and unregisters it as a consumer.
+	// Close revokes this job's leases and tells the cluster that the job no longer uses its
+	// secrets.
 	Close(context.Context) error
 }
 
 // ErrClosed means that a source is closed and reports no more changes.
 var ErrClosed = errors.New("changes of the values are not followed any more")
 
-// Retry delays. They double up to the maximum, because every denied attempt is audited.
+// The retry delay doubles from retryFirst up to retryMax. Every denied attempt writes an audit
+// record, so fast retries would flood the audit log.
 const (
 	retryFirst = time.Second
 	retryMax   = 5 * time.Minute
 )
 
 // Follow sends the values on the returned channel whenever they may have changed, until ctx is
-// done. A slow receiver gets only the newest values. If the due argument is true, Follow fetches
-// immediately. Failures are retried, and each distinct failure is reported once through the note
-// function.
+// done. A slow receiver gets only the newest values. If the `due` argument is true, Follow fetches
+// immediately instead of waiting for a change. Failures are retried, and each distinct failure is
+// reported once through the `note` function.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	news := make(chan *Set, 1)
 	go func() {
@@ -201,16 +205,16 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Acknowledger reports the versions in use to the cluster. It retries the newest report until it
-// succeeds.
+// Acknowledger tells the cluster which secret versions are in use. It retries the newest report
+// until the report succeeds.
 type Acknowledger struct {
 	src      Source
 	news     chan map[string]uint32
 	reported map[string]uint32
 }
 
-// NewAcknowledger starts an Acknowledger that runs until ctx is done. The reported argument holds
-// the versions that the cluster already knows.
+// NewAcknowledger starts an Acknowledger that runs until ctx is done. The `reported` argument holds
+// the secret versions that the cluster already knows to be in use.
 func NewAcknowledger(
 	ctx context.Context, src Source, reported map[string]uint32, note func(format string, args ...any),
 ) *Acknowledger {

@@ -31,7 +31,7 @@ func TestSet(t *testing.T) {
 	if got := a.Versions(); !maps.Equal(got, map[string]uint32{"ml/a": 2}) { // the oldest version that any variable uses
 		t.Errorf("versions %v", got)
 	}
-	a.Values[1].Pinned = true // a pinned version is not reported, so it delays no rotation
+	a.Values[1].Pinned = true // a pinned version is not reported as in use, so no rotation waits for it
 	if got := a.Versions(); !maps.Equal(got, map[string]uint32{"ml/a": 3}) {
 		t.Errorf("versions %v", got)
 	}

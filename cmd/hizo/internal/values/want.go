@@ -7,32 +7,35 @@ import (
 	"math"
 	"strings"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // Want specifies the source of a variable's value.
 type Want struct {
-	Name   string
-	Ref    *name.Reference // exactly one of Ref, Lease, Sealed, Composed and Connect is set
-	Lease  *name.LeaseReference
-	Sealed string // encrypted variable, of the form hizo:v1:…
+	Name      string
+	Ref       *name.Reference // exactly one of Ref, Lease, Encrypted, Composed and Connect is set
+	Lease     *name.LeaseReference
+	Encrypted string // encrypted variable, of the form hizo:v1:…
 
-	Composed *name.Composition      `json:",omitempty"` // the agent binds its cache to the JSON of a Job
+	// These fields are omitempty because the agent's disk cache is tied to a hash of the Job's
+	// JSON. Adding empty fields to that JSON would invalidate existing caches.
+	Composed *name.Composition      `json:",omitempty"`
 	Connect  *name.ConnectReference `json:",omitempty"`
 }
 
 // Wanted reports whether text must be resolved by the cluster: it contains a reference or is an
 // encrypted variable. Any other text is a plain value.
 func Wanted(text string) bool {
-	return name.HasReference(text) || sealedvalue.Is(text)
+	return name.HasReference(text) || encryptedvar.Is(text)
 }
 
-// Sealed reports whether a text is an encrypted variable.
-func Sealed(text string) bool { return sealedvalue.Is(text) }
+// IsEncrypted reports whether a text is an encrypted variable.
+func IsEncrypted(text string) bool { return encryptedvar.Is(text) }
 
-// ErrPlain means that a text is a plain value. It does not repeat the text, which may be a secret.
+// ErrPlain means that a variable's text is a literal value, not a reference or an encrypted
+// variable. The message does not quote the text, which may be a secret.
 var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor an encrypted variable (hizo:v1:…)")
 
 // ParseWant reads the reference, composition or encrypted variable that a variable is set to.
@@ -42,7 +45,7 @@ func ParseWant(variable, text string) (Want, error) {
 	case name.IsReference(text):
 		ref, err := name.ParseReference(text)
 		if err == nil && ref.Version > math.MaxUint32 {
-			err = fmt.Errorf("reference %s: there is no such version", ref)
+			err = fmt.Errorf("reference %s: version not found", ref)
 		}
 		w.Ref = &ref
 		return w, err
@@ -58,18 +61,18 @@ func ParseWant(variable, text string) (Want, error) {
 		c, err := name.ParseComposition(text)
 		w.Composed = &c
 		return w, err
-	case sealedvalue.Is(text):
-		if _, err := sealedvalue.Parse(text); err != nil {
+	case encryptedvar.Is(text):
+		if _, err := encryptedvar.Parse(text); err != nil {
 			return w, err
 		}
-		w.Sealed = text
+		w.Encrypted = text
 		return w, nil
 	}
 	return w, ErrPlain
 }
 
-// Resolved returns an error if a variable's value still contains a reference, which the program
-// would mistake for a password.
+// Resolved returns an error if a variable's value still contains a secret reference. The receiving
+// program would use the reference's text as if it were the secret.
 func Resolved(variable string, value []byte) error {
 	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) ||
 		bytes.Contains(value, []byte(name.ConnectScheme)) {
@@ -78,9 +81,10 @@ func Resolved(variable string, value []byte) error {
 	return nil
 }
 
-// WarnOfReferences warns about references that reach a command unresolved: in its arguments, or in
-// inherited variables that set does not replace. They are not resolved because an attacker may
-// control them, for example through the title of a pull request.
+// WarnOfReferences warns about secret references that a command would receive as literal text. It
+// checks the command's arguments, and the inherited variables that `set` does not override. Hizo
+// does not resolve references in those places, because an attacker may control them, for example
+// through the title of a pull request.
 func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
@@ -101,16 +105,17 @@ type Job struct {
 	Execution string // name of the run in the audit log
 	Wants     []Want
 	Pipeline  bool // whether to also request the pipeline's variables that are not in Wants
-	Consumer  bool // whether the run reports the versions that it uses (Source.Uses)
+	Consumer  bool // whether the run tells the cluster which secret versions it uses (Source.Uses)
 
-	ConsumerID string `json:"-"` // "": a random one
+	ConsumerID string `json:"-"` // ID under which the run reports the versions that it uses; random if empty
 }
 
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request builds the request for all values. The second result maps each element of j.Wants to its
-// index in the response, or to the index of its first part if it is composed.
+// request builds the request for all values. The second result maps each element of j.Wants to the
+// index of its value in the response. For a value that is composed of several references, that is
+// the index of the first part.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}
@@ -131,9 +136,9 @@ func (j Job) request() (r inject.Request, at []int) {
 					r.References = append(r.References, *p.Ref)
 				}
 			}
-		case w.Sealed != "":
-			i = len(r.Sealed)
-			r.Sealed = append(r.Sealed, inject.Sealed{Name: w.Name, Text: w.Sealed})
+		case w.Encrypted != "":
+			i = len(r.Encrypted)
+			r.Encrypted = append(r.Encrypted, inject.EncryptedVariable{Name: w.Name, Text: w.Encrypted})
 		}
 		at = append(at, i)
 	}

@@ -24,13 +24,13 @@ type stream struct {
 // watchEvent is a change, or the error that ended a watch.
 type watchEvent struct {
 	client.Change
-	pipeline bool     // whether the event comes from the pipeline watch
-	secrets  []string // secrets that the event's watch covers
+	pipeline bool     // whether the event comes from the watch on the pipeline rather than on secrets
+	secrets  []string // secrets that are covered by the watch that produced this event
 	err      error
 }
 
-// Await implements Source. A watch first reports the current versions, so no change between Fetch
-// and the start of the watch is missed.
+// Await implements Source. Every watch begins by reporting the current secret versions, so no
+// change between Fetch and the start of the watch is missed.
 func (c *Cluster) Await(ctx context.Context) error {
 	secrets := slices.Sorted(maps.Keys(c.have))
 	if c.stream != nil && !slices.Equal(c.stream.secrets, secrets) {
@@ -107,7 +107,7 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 	switch t.Kind {
 	case client.ChangeStart, client.ChangeReset:
 		if t.pipeline {
-			return true // a pipeline has no version, so it may have changed since Fetch
+			return true // a pipeline has no version to compare, so assume that it changed since Fetch
 		}
 		for _, secret := range t.secrets {
 			if t.Current[secret] != c.have[secret] {
@@ -140,7 +140,8 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 		c.leave, c.left = leave, make(chan struct{})
 		go func() {
 			defer close(c.left)
-			// if Run fails, the registration goes stale and rotations stop waiting for this process
+			// If Run fails, the cluster marks this consumer as stale, and rotations stop waiting
+			// for it.
 			_ = c.consumer.Run(run)
 		}()
 	}
@@ -150,9 +151,9 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 // Outdated implements Source.
 func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
 
-// Hold registers this process as a consumer of the values that Fetch returned. It returns the
-// values that the command should start with: set itself, or newer values if a rotation happened in
-// between.
+// Hold tells the cluster that this process uses the values that Fetch returned, so that rotations
+// wait for it. It returns the values that the command should start with. Those are the given
+// values, or newer values if a rotation happened since Fetch.
 func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
 		return set, err

@@ -23,14 +23,15 @@ import (
 // request to Vault.
 const maxResponse = 64 << 20
 
-// Errors that concern one path. Any other error aborts the import.
+// These errors affect only one Vault path, which is then skipped. Any other error aborts the
+// import.
 var (
 	errDenied  = errors.New("the token is not allowed to read it")
 	errMissing = errors.New("it does not exist, or its current version is deleted")
 )
 
-// Client is a minimal client for one server. The official client would add a dozen modules to hizo,
-// only for GET requests.
+// Client is a minimal client for one Vault or OpenBao server. The official client would add a dozen
+// module dependencies, and hizo needs only GET requests.
 type Client struct {
 	http             http.Client
 	address          url.URL
@@ -53,7 +54,7 @@ func FromEnvironment() (*Client, error) {
 		c.token = strings.TrimSpace(string(text))
 	}
 	if c.token == "" {
-		return nil, errors.New("there is no token for Vault: run `vault login`, or set VAULT_TOKEN or BAO_TOKEN")
+		return nil, errors.New("no Vault token found: run `vault login`, or set VAULT_TOKEN or BAO_TOKEN")
 	}
 	conf := &tls.Config{ServerName: env("TLS_SERVER_NAME")}
 	if path := env("CACERT"); path != "" {

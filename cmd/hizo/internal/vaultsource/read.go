@@ -50,9 +50,9 @@ type reading struct {
 	Content
 }
 
-// Read returns the secrets at and below MOUNT[/PATH]. For an empty path it reads all mounts that
-// the token can see, and also lists the other secrets engines, the policies and the auth methods as
-// omissions.
+// Read returns the secrets at and below the given location, which has the form MOUNT[/PATH]. If the
+// location is empty, Read reads all mounts that the token can see. It then also lists in
+// Content.Omitted what cannot be copied: other secrets engines, policies and auth methods.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	r := &reading{Client: c}
 	mounts, err := c.mounts(ctx)
@@ -90,13 +90,15 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`",
 			below)
 	}
-	// Vault returns the same error for an expired token and a missing permission. Check the token
-	// again, so that an import cut short by its expiry does not look complete.
+	// Check that the token is still valid. Vault returns the same error for an expired token as for
+	// a missing permission. If the token expired during the import, the remaining secrets were
+	// skipped as denied, and the import must fail instead of looking complete.
 	_, err = c.mounts(ctx)
 	return &r.Content, err
 }
 
-// mounts lists the mounts. It requires only a valid token, and no permission.
+// mounts lists Vault's secrets engines and auth methods. Any valid token is allowed to make this
+// request.
 func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[string]mount }, err error) {
 	if err = c.get(ctx, "sys/internal/ui/mounts", "", &all); errors.Is(err, errDenied) || errors.Is(err, errMissing) {
 		err = errors.New(
@@ -107,7 +109,8 @@ func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[strin
 
 func (r *reading) omit(what, why string) { r.Omitted = append(r.Omitted, Omission{what, why}) }
 
-// tolerate turns an error about one path into an omission.
+// tolerate adds an item to r.Omitted and returns nil if err means that the item is denied or
+// missing. It returns other errors unchanged.
 func (r *reading) tolerate(what string, err error) error {
 	if errors.Is(err, errDenied) || errors.Is(err, errMissing) {
 		r.omit(what, err.Error())
@@ -188,8 +191,9 @@ var logins = map[string]struct{ folder, next string }{
 	"jwt":  {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
 }
 
-// access lists policies, roles and users as omissions. None is copied, because Vault's "read" can
-// mean reveal or inject, and a user has to decide which.
+// access adds Vault's policies, roles and users to r.Omitted. They are not copied, because Vault's
+// "read" capability could map to either of two Hizo permissions, "reveal" and "inject". The user
+// has to decide which.
 func (r *reading) access(ctx context.Context, methods map[string]mount) error {
 	policies, err := r.list(ctx, "sys/policies/acl")
 	if err := r.tolerate("list of policies", err); err != nil {

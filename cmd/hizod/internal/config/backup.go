@@ -12,12 +12,14 @@ import (
 // Backup configures the destination, schedule and retention of backups. Backups run on the leader,
 // so all nodes need the same settings.
 type Backup struct {
-	Directory string `yaml:"directory"` // absolute; must exist
+	Directory string `yaml:"directory"` // absolute path of an existing directory
 	S3        *S3    `yaml:"s3"`
 
-	Every    time.Duration `yaml:"every"` // or cron; with neither, backups run only on request
+	// Every is the interval between backups. If neither Every nor Cron is set, backups run only on
+	// request.
+	Every    time.Duration `yaml:"every"`
 	Cron     string        `yaml:"cron"`
-	TimeZone string        `yaml:"time_zone"` // of cron; default UTC
+	TimeZone string        `yaml:"time_zone"` // time zone for Cron; default UTC
 
 	// A backup is deleted when it is older than KeepFor and at least Keep newer backups exist. If
 	// neither is set, backups are never deleted.
@@ -31,9 +33,9 @@ type S3 struct {
 	Region          string `yaml:"region"`
 	Bucket          string `yaml:"bucket"`
 	Prefix          string `yaml:"prefix"`
-	CredentialsFile string `yaml:"credentials_file"` // in the format of AWS's shared credentials file, mode 0600
+	CredentialsFile string `yaml:"credentials_file"` // an AWS shared credentials file with mode 0600
 	CAFile          string `yaml:"ca_file"`
-	HostStyle       bool   `yaml:"host_style"` // BUCKET.HOST instead of HOST/BUCKET
+	HostStyle       bool   `yaml:"host_style"` // address the bucket as BUCKET.HOST instead of HOST/BUCKET
 }
 
 // Schedule returns when backups run. It is zero if they run only on request.

@@ -23,38 +23,41 @@ import (
 // maxFileSize is the maximum size of a configuration file, in bytes. Typical files are under 4 KiB.
 const maxFileSize = 1 << 20
 
-// refusalFile is created in data_dir after the HSM rejects the PIN.
-const refusalFile = "pin-refused"
+// rejectionFile is the name of the file in data_dir that records that the HSM rejected the PIN.
+const rejectionFile = "pin-rejected"
 
-// Config is the configuration file of a node. It holds no secrets: PIN and join token are in files
-// that it names.
+// Config is the configuration file of a node. It holds no secrets, only the paths of the files with
+// the HSM's PIN and the join token.
 type Config struct {
-	Node     string   `yaml:"node"`     // this node's name, unique in the cluster; it never changes
-	DataDir  string   `yaml:"data_dir"` // log, state, snapshots, share files; mode 0700
-	Peers    Peers    `yaml:"peers"`    // Raft and other RPCs between nodes
-	Clients  Clients  `yaml:"clients"`  // gRPC for clients
-	Gossip   Gossip   `yaml:"gossip"`   // optional; used only for address discovery
-	Seal     Seal     `yaml:"seal"`
-	Join     *Join    `yaml:"join"` // absent: this node waits to be initialized
+	Node string `yaml:"node"` // this node's name, unique in the cluster; it never changes
+	// directory for the Raft log, state, snapshots and key shares; mode 0700
+	DataDir string  `yaml:"data_dir"`
+	Peers   Peers   `yaml:"peers"`   // port for Raft and other RPCs between nodes
+	Clients Clients `yaml:"clients"` // port for the gRPC API
+	Gossip  Gossip  `yaml:"gossip"`  // optional; used only to discover the addresses of other nodes
+	Seal    Seal    `yaml:"seal"`
+	// Join makes the node join an existing cluster. If Join is nil, the node waits for `hizo
+	// cluster init` instead.
+	Join     *Join    `yaml:"join"`
 	Raft     Raft     `yaml:"raft"`
 	Log      Log      `yaml:"log"`
 	Rotation Rotation `yaml:"rotation"`
 	Disk     Disk     `yaml:"disk"`
 	Backup   Backup   `yaml:"backup"`
 	Audit    Audit    `yaml:"audit"`
-	Observe  Observe  `yaml:"observe"` // optional: probes and metrics
+	Observe  Observe  `yaml:"observe"` // optional; health probes and metrics
 
-	VaultAPI *VaultAPI `yaml:"vault_api"` // absent: off
-	Web      *Web      `yaml:"web"`       // absent: off
+	VaultAPI *VaultAPI `yaml:"vault_api"` // nil disables the Vault-compatible API
+	Web      *Web      `yaml:"web"`       // nil disables the web UI
 
-	// Development marks the node's state as a development cluster permanently. Without this flag,
-	// `hizod server` refuses to start with such a state. `hizod dev` sets it.
+	// Development permanently marks the node's data as belonging to a development cluster. Once the
+	// data is marked, `hizod server` starts only if this flag is set. `hizod dev` sets it.
 	Development bool `yaml:"development"`
-	// MemoryLock keeps the process out of swap (mlockall); needs CAP_IPC_LOCK or a raised
+	// MemoryLock keeps the process out of swap (mlockall). It requires CAP_IPC_LOCK or a raised
 	// RLIMIT_MEMLOCK.
 	MemoryLock bool `yaml:"memory_lock"`
 
-	Clock func() time.Time `yaml:"-"` // time.Now, except in tests with old data
+	Clock func() time.Time `yaml:"-"` // defaults to time.Now; tests replace it to create data in the past
 }
 
 // Peers configures the port on which other nodes connect.
@@ -74,33 +77,34 @@ type Clients struct {
 	// Splice makes a follower forward client connections to the leader, without decrypting them. It
 	// is for clients that can reach only one node.
 	Splice bool `yaml:"splice"`
-	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts
-	// its list into the certificates of all nodes, so it must be the same on all of them.
+	// Names are the DNS names and IP addresses that HTTP clients use to reach any node. The TLS
+	// certificates of all nodes contain the current leader's list, so configure the same list on
+	// every node.
 	Names []string `yaml:"names"`
 }
 
 // Gossip configures the gossip (memberlist) port, which uses TCP and UDP.
 type Gossip struct {
-	Listen string   `yaml:"listen"` // empty: no gossip
+	Listen string   `yaml:"listen"` // empty disables gossip
 	CIDRs  []string `yaml:"allowed_cidrs"`
-	// Seeds are additional gossip addresses to contact. Known members are contacted at their peer
-	// port plus one.
+	// Seeds are additional gossip addresses to contact. Known members need not be listed: the node
+	// contacts each of them on the member's peer port number plus one.
 	Seeds []string `yaml:"seeds"`
 }
 
-// Seal says where this node keeps its keys.
+// Seal configures where this node keeps its keys: in a TPM, an HSM or a file.
 type Seal struct {
 	Type     string   `yaml:"type"` // tpm, pkcs11 or software
 	TPM      TPM      `yaml:"tpm"`
 	PKCS11   PKCS11   `yaml:"pkcs11"`
 	Software Software `yaml:"software"`
 
-	RefusalFile string `yaml:"-"` // records that the HSM rejected the PIN
-	Identity    string `yaml:"-"` // fingerprint that the identity key must have; "": any
+	RejectionFile string `yaml:"-"` // file that records that the HSM rejected the PIN
+	Identity      string `yaml:"-"` // expected fingerprint of the node's identity key; empty accepts any key
 }
 
-// PKCS11 names a token of a hardware security module by serial number or label. Slot numbers can
-// change.
+// PKCS11 selects a token of a hardware security module (HSM) by serial number or label. Slot
+// numbers are not supported, because they can change.
 type PKCS11 struct {
 	Module      string `yaml:"module"`
 	TokenLabel  string `yaml:"token_label"`
@@ -116,15 +120,16 @@ type Software struct {
 
 // Join makes this node join a cluster.
 type Join struct {
-	// TokenFile holds the token that `hizo cluster join-token` made. The node waits until the file
-	// exists.
+	// TokenFile holds the token that `hizo cluster join-token` created. The node waits until the
+	// file exists.
 	TokenFile string `yaml:"token_file"`
 }
 
 // Raft sets the timing of Raft and of snapshots.
 type Raft struct {
 	Profile string `yaml:"profile"` // lan (default) or wan
-	// PreferredLeader moves leadership back to this node once it has been healthy for a minute.
+	// PreferredLeader makes the cluster transfer leadership to this node once the node has been
+	// healthy for a minute.
 	PreferredLeader bool `yaml:"preferred_leader"`
 	// SnapshotMiB is the amount of Raft log, in MiB, that is written between two snapshots. The
 	// default is 64.
@@ -134,22 +139,23 @@ type Raft struct {
 	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
-// Rotation restricts what rotations can do on this node. Rotations run on the leader, so all nodes
-// need the same settings.
+// Rotation restricts which programs and networks this node may use when it rotates secrets.
+// Whichever node is the leader runs the rotations, so all nodes need the same settings.
 type Rotation struct {
 	// Commands are the programs that rotations may run, keyed by the names that `hizo rotation set`
 	// uses.
 	Commands map[string]Command `yaml:"commands"`
-	// WebhookAllow lists networks that are blocked by default but allowed for webhooks. The default
-	// blocks loopback, link-local, metadata services and the cluster itself.
+	// WebhookAllow lists networks that webhooks may connect to, as exceptions to the default block
+	// list. That list covers loopback and link-local addresses, cloud metadata services and the
+	// cluster's own nodes.
 	WebhookAllow []string `yaml:"webhook_allow"`
 }
 
 // Command is a program that rotations may run.
 type Command struct {
-	Path    string        `yaml:"path"` // absolute
+	Path    string        `yaml:"path"` // absolute path of the program
 	Args    []string      `yaml:"args"`
-	User    string        `yaml:"user"`    // user that runs it; required if hizod runs as root
+	User    string        `yaml:"user"`    // OS user to run the program as; required if hizod runs as root
 	Timeout time.Duration `yaml:"timeout"` // default 20s
 	// SameUser allows the command to run as hizod's own user, unless that user is root.
 	SameUser bool `yaml:"same_user"`
@@ -158,34 +164,35 @@ type Command struct {
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
 	// ReserveMiB is the free space, in MiB, below which the node gives up leadership and rejects
-	// writes. It is capped at 5% of the file system. A ballast file occupies half of it, and is
-	// deleted when space runs out. 0 disables the reserve. The default is 256, or 32 in
-	// development.
+	// writes. It is capped at 5% of the file system. A placeholder (ballast) file occupies half of
+	// the reserve, and is deleted to free that space when the disk fills up. 0 disables the
+	// reserve. The default is 256, or 32 in development.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
 // Observe configures the port for health probes and metrics. The port serves plain HTTP without
 // authentication, so it should be reachable only from a trusted network.
 type Observe struct {
-	Listen string  `yaml:"listen"` // empty: no listener
-	Traces *Traces `yaml:"traces"` // absent: none
+	Listen string  `yaml:"listen"` // empty disables the port
+	Traces *Traces `yaml:"traces"` // nil disables tracing
 }
 
 // Traces configures where traces of API calls are sent.
 type Traces struct {
 	Endpoint  string   `yaml:"endpoint"`  // HOST:PORT of an OpenTelemetry collector (OTLP over gRPC)
-	Plaintext bool     `yaml:"plaintext"` // without TLS, for a collector on this machine
-	CAFile    string   `yaml:"ca_file"`   // default: the system's
+	Plaintext bool     `yaml:"plaintext"` // disables TLS; meant for a collector on this machine
+	CAFile    string   `yaml:"ca_file"`   // CA of the collector; default: the system's root CAs
 	Sample    *float64 `yaml:"sample"`    // fraction of calls that are traced, from 0 to 1; default 0.01
 }
 
-// Log is the format of the server's log on standard error.
+// Log configures the server's log, which is written to standard error.
 type Log struct {
 	Level  string `yaml:"level"`  // debug, info (default), warn, error
 	Format string `yaml:"format"` // text (default) or json
 }
 
-// Load reads and checks a file. It rejects unknown keys and names their line and column.
+// Load reads and validates a configuration file. An unknown key is an error that reports the key's
+// line and column.
 func Load(path string) (*Config, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -206,7 +213,7 @@ func Load(path string) (*Config, error) {
 	return cfg, nil
 }
 
-// Parse reads a configuration, refuses unknown keys, sets defaults and checks the values.
+// Parse reads a configuration, rejects unknown keys, sets defaults and checks the values.
 func Parse(data []byte) (*Config, error) {
 	var cfg Config
 	dec := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict(), yaml.CustomUnmarshaler(decodeDuration))
@@ -214,7 +221,8 @@ func Parse(data []byte) (*Config, error) {
 		if errors.Is(err, io.EOF) {
 			return nil, errors.New("the file is empty")
 		}
-		return nil, errors.New(yaml.FormatError(err, false, false)) // omit the source lines, which may contain a PIN
+		// do not quote the file's lines in the error, because they may contain a PIN
+		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
 	cfg.setDefaults()
 	return &cfg, cfg.check()
@@ -231,7 +239,7 @@ func (c *Config) setDefaults() {
 	def(&c.Peers.Advertise, c.Peers.Listen)
 	def(&c.Clients.Advertise, c.Clients.Listen)
 	resolveCredential(&c.Seal.PKCS11.PINFile)
-	c.Seal.RefusalFile = filepath.Join(c.DataDir, refusalFile)
+	c.Seal.RejectionFile = filepath.Join(c.DataDir, rejectionFile)
 	resolveCredential(&c.Seal.TPM.OwnerPasswordFile)
 	if c.Backup.S3 != nil {
 		resolveCredential(&c.Backup.S3.CredentialsFile)

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// credentialsVariable names the directory in which systemd gives secret files to this process only
-// (systemd.exec(5), "Credentials").
+// credentialsVariable is the environment variable that points to the directory in which systemd
+// provides secret files to this process (systemd.exec(5), "Credentials").
 const credentialsVariable = "CREDENTIALS_DIRECTORY"
 
 // resolveCredential expands $CREDENTIALS_DIRECTORY/NAME in a path. The directory differs between

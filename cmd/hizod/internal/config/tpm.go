@@ -14,17 +14,20 @@ import (
 
 // TPM configures a TPM 2.0. All fields are optional.
 type TPM struct {
-	Device            string `yaml:"device"`              // default /dev/tpmrm0; or the Unix socket of a software TPM
-	File              string `yaml:"file"`                // default DATA_DIR/tpm.json
+	// TPM device, or Unix socket of a software TPM; default /dev/tpmrm0
+	Device string `yaml:"device"`
+	// state file that identifies the node's keys; default DATA_DIR/tpm.json
+	File              string `yaml:"file"`
 	OwnerPasswordFile string `yaml:"owner_password_file"` // may begin with $CREDENTIALS_DIRECTORY/
 	Boot              *Boot  `yaml:"boot"`
 }
 
-// Boot binds the node's keys to boot states that an approver has signed.
+// Boot restricts the node's keys to approved boot states. A boot state is a set of PCR values, and
+// is approved by a signature with the key in ApproverFile.
 type Boot struct {
 	PCRs          []uint `yaml:"pcrs"`
-	ApproverFile  string `yaml:"approver_file"`  // a public P-256 key in PEM
-	ApprovalsFile string `yaml:"approvals_file"` // lines from `hizod tpm approve`
+	ApproverFile  string `yaml:"approver_file"`  // PEM file with the P-256 public key that verifies approvals
+	ApprovalsFile string `yaml:"approvals_file"` // file of approvals, as printed by `hizod tpm approve`
 }
 
 func (c TPM) check(bad func(format string, args ...any)) {
@@ -70,8 +73,9 @@ func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	return nil
 }
 
-// CheckTPMPrepared prevents the server from generating keys in a hardware TPM, because a setup that
-// fails on every restart would wear out the TPM's flash memory.
+// CheckTPMPrepared returns an error if the node's TPM keys have not been generated yet. Outside
+// development, the server must not generate them at startup. If generation kept failing, the
+// attempts after each automatic restart would wear out the TPM's flash memory.
 func (c *Config) CheckTPMPrepared() error {
 	if c.Seal.Type != "tpm" || c.Development {
 		return nil
@@ -83,8 +87,8 @@ func (c *Config) CheckTPMPrepared() error {
 	return nil
 }
 
-// CheckTPMOfMember prevents any command from generating new keys for a member whose state file is
-// missing.
+// CheckTPMOfMember returns an error if this node is a cluster member but its TPM state file is
+// missing. This keeps commands from generating new keys, which could not decrypt the member's data.
 func (c *Config) CheckTPMOfMember() error {
 	if c.Seal.Type != "tpm" || !cluster.BoundToSeal(c.DataDir) {
 		return nil

@@ -13,7 +13,8 @@ type VaultAPI struct {
 	// Listen is the address of an optional second client port, on which a follower always forwards
 	// connections to the leader.
 	Listen string `yaml:"listen"`
-	// JWTMounts are aliases of the auth/jwt mount, such as gitlab.
+	// JWTMounts are additional names, such as gitlab, under which the auth/jwt login endpoint is
+	// served.
 	JWTMounts []string `yaml:"jwt_mounts"`
 }
 
@@ -29,7 +30,8 @@ func (v *VaultAPI) check(bad func(format string, args ...any)) {
 	}
 }
 
-// VaultAddr returns the address of the second port for clients, or "".
+// VaultAddr returns the address of the separate port for the Vault-compatible API, or "" if there
+// is none.
 func (c *Config) VaultAddr() string {
 	if c.VaultAPI == nil || c.VaultAPI.Listen == c.Clients.Listen {
 		return ""

@@ -11,8 +11,9 @@ import (
 // Web configures the port of the web UI. The leader serves the UI, so all nodes need this section.
 type Web struct {
 	Listen string `yaml:"listen"`
-	// Name is the DNS name that browsers use for all nodes, with the port unless that is 443.
-	// Passkeys are bound to the DNS name, so changing the name invalidates all passkeys.
+	// Name is the single DNS name under which browsers reach all nodes. It includes the port,
+	// unless the port is 443. Passkeys are bound to the DNS name, so changing the name invalidates
+	// all passkeys.
 	Name string `yaml:"name"`
 	// Certificate is a PEM file with the certificate chain for the key that `hizod web-request`
 	// generated. The file is reloaded when it changes. It is required, except in a development

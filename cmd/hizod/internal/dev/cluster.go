@@ -21,18 +21,18 @@ import (
 
 const (
 	adminUser       = "admin"
-	operatorCount   = 3
+	keyHolderCount  = 3
 	unsealThreshold = 2              // number of key holders required to unseal the cluster
 	tokenTTL        = 12 * time.Hour // token lifetime; the token is renewed after half of it
 )
 
-// localCluster is the running cluster.
+// localCluster is a development cluster that runs on this machine.
 type localCluster struct {
 	dir     *clusterDir
 	out     *reporter
 	nodes   []*process
 	client  *client.Client
-	expires time.Time // expiry of the token in admin.token
+	expires time.Time // when the token in the file admin.token expires
 }
 
 // start starts all nodes. Their addresses can't change, so it first checks that no other program
@@ -98,8 +98,8 @@ func (c *localCluster) bringUp(ctx context.Context) error {
 	return c.dir.writePlan()
 }
 
-// initialize initializes the cluster on the first node, and saves the shares and codes, which are
-// returned only once.
+// initialize initializes the cluster on the first node. It saves the unseal shares and the first
+// user's enrollment code, because the cluster returns them only once.
 func (c *localCluster) initialize(ctx context.Context) error {
 	first := c.nodes[0]
 	var file bootstrap.File
@@ -107,7 +107,8 @@ func (c *localCluster) initialize(ctx context.Context) error {
 		if file, err = bootstrap.Read(filepath.Join(first.config.data, "bootstrap")); err != nil {
 			return false, err
 		}
-		// The node writes the file before it opens the port.
+		// Also check that the port is open, because the node writes the bootstrap file before it
+		// listens.
 		conn, err := net.DialTimeout("tcp", file.Address, time.Second)
 		if err != nil {
 			return false, err
@@ -121,7 +122,7 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	recipients, err := c.dir.newOperators(operatorCount)
+	recipients, err := c.dir.newKeyHolders(keyHolderCount)
 	if err != nil {
 		return err
 	}
@@ -131,7 +132,7 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	}
 	defer pinned.Close()
 	response, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{
-		BootstrapToken: file.Token, Name: "development", Operators: recipients, Threshold: unsealThreshold,
+		BootstrapToken: file.Token, Name: "development", KeyHolders: recipients, Threshold: unsealThreshold,
 	})
 	if err != nil {
 		return fmt.Errorf("initialize: %w", err)
@@ -140,17 +141,20 @@ func (c *localCluster) initialize(ctx context.Context) error {
 		return err
 	}
 	c.out.step("cluster initialized on %s; the shares of %d key holders are in %s, and any %d of them unseal it",
-		first.Name, operatorCount, filepath.Join(c.dir.shown, "operators"), unsealThreshold)
+		first.Name, keyHolderCount, filepath.Join(c.dir.shown, "key-holders"), unsealThreshold)
 	if c.client, err = c.dir.client(); err != nil {
 		return err
 	}
-	if err := c.awaitUnsealed(ctx, first); err != nil { // the node gets its certificate from the new CA only after it has responded to Init
+	// Wait until the node is reachable again. It gets its certificate from the new cluster CA only
+	// after it has responded to Init.
+	if err := c.awaitUnsealed(ctx, first); err != nil {
 		return err
 	}
 	return atomicfile.Write(c.dir.path("enrollment"), []byte(response.EnrollmentCode+"\n"))
 }
 
-// enroll creates the first SecurityEngineer and grants this user the other roles.
+// enroll creates the first user, who has the SecurityEngineer role, and also grants that user the
+// Operator and Auditor roles.
 func (c *localCluster) enroll(ctx context.Context) error {
 	code, err := readSecretLine(c.dir.path("enrollment"))
 	if err != nil {
@@ -189,7 +193,7 @@ func (c *localCluster) join(ctx context.Context) error {
 		var key string
 		err := n.waitFor(ctx, "it has an identity", func() (ok bool, err error) {
 			key, err = readSecretLine(filepath.Join(n.config.data, "identity"))
-			return len(key) == 64, err // the file may still be incomplete
+			return len(key) == 64, err // a shorter fingerprint means that the node is still writing the file
 		})
 		if err != nil {
 			return err
@@ -221,8 +225,9 @@ func (c *localCluster) join(ctx context.Context) error {
 	return nil
 }
 
-// awaitMembers waits until every node is an unsealed voter with a share of the root key. With fewer
-// than three voters, nodes get such shares only in development mode.
+// awaitMembers waits until every node is unsealed, is a Raft voter, and holds a key share for
+// automatic unsealing. A cluster with fewer than three voters distributes such shares only in
+// development mode.
 func (c *localCluster) awaitMembers(ctx context.Context) error {
 	for _, n := range c.nodes {
 		err := n.waitFor(ctx, "it is a voter with a share", func() (bool, error) {
@@ -269,7 +274,7 @@ func (c *localCluster) awaitUnsealed(ctx context.Context, n *process) error {
 	})
 }
 
-// NodeStatus queries one node, with a timeout of two seconds.
+// NodeStatus returns the status of one node. It times out after two seconds.
 func NodeStatus(ctx context.Context, one *client.Client) (*hizov1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -21,9 +22,9 @@ import (
 
 // Cmd is the command `hizod dev`. It runs a development cluster on this machine.
 //
-// Each node is a `hizod server` process with its own data, keys and ports. In production, the
-// unseal shares, the key holders' keys and the first engineer's password are stored separately.
-// Here they are all in one directory, so the cluster is permanently marked as a development
+// Each node is a `hizod server` process with its own data, keys and ports. One directory holds the
+// unseal shares, the key holders' keys and the first user's password, which would be stored
+// separately in production. That is insecure, so the cluster is permanently marked as a development
 // cluster.
 //
 // The nodes never outlive this process: the kernel kills them when its main thread exits
@@ -33,11 +34,12 @@ type Cmd struct {
 	Dir   string `default:"hizo-dev" type:"path" help:"Directory of the cluster. If it holds one, that cluster is started again."`
 	HSM   string `name:"hsm" enum:"auto,softhsm,tpm,software" default:"auto" help:"Where each node keeps its keys: softhsm (a SoftHSM2 token), tpm (a software TPM, swtpm), software (a file), or auto (softhsm if it is installed)."`
 	Exec  string `placeholder:"CMD" help:"Run CMD in a shell that can use the cluster, then stop the cluster and exit with the exit code of CMD."`
+	JSON  bool   `kong:"-"` // the global --json flag
 }
 
 const maxNodes = 9
 
-// Timeouts. They are generous, because the machine may be busy.
+// These timeouts are generous, because the machine may be busy.
 const (
 	setupTimeout = 2 * time.Minute  // timeout for initializing the cluster, joining nodes and distributing shares
 	stopTimeout  = 10 * time.Second // grace period between SIGTERM and SIGKILL
@@ -58,8 +60,8 @@ func (c exitCode) ExitCode() int { return int(c) }
 
 // Run starts the cluster and keeps it running until a signal arrives or the --exec command exits.
 func (d *Cmd) Run() error {
-	// The kernel sends Pdeathsig when the thread that started a process exits, so this thread must
-	// live as long as the program.
+	// Keep this OS thread alive for the whole program. The nodes are started with Pdeathsig, which
+	// kills them as soon as the thread that started them exits.
 	runtime.LockOSThread()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
@@ -76,7 +78,11 @@ func (d *Cmd) Run() error {
 		case <-ctx.Done():
 		}
 	}()
-	err := d.run(ctx, newReporter(os.Stderr))
+	out := newReporter(os.Stderr)
+	if d.JSON {
+		out.json = slog.New(slog.NewJSONHandler(os.Stderr, nil))
+	}
+	err := d.run(ctx, out)
 	cause, ok := errors.AsType[interruption](context.Cause(ctx))
 	if !ok {
 		return err
@@ -167,6 +173,7 @@ type reporter struct {
 	file  *os.File
 	start time.Time
 	color bool
+	json  *slog.Logger // if not nil, progress goes to this logger instead of being printed as text
 }
 
 func newReporter(file *os.File) *reporter {
@@ -177,6 +184,10 @@ func newReporter(file *os.File) *reporter {
 // line prints one line of progress with the elapsed time. The mark argument is an ANSI color escape
 // sequence.
 func (r *reporter) line(mark, format string, args ...any) {
+	if r.json != nil {
+		r.json.Info(fmt.Sprintf(format, args...))
+		return
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	text := fmt.Sprintf(format, args...)
@@ -189,11 +200,25 @@ func (r *reporter) line(mark, format string, args ...any) {
 func (r *reporter) step(format string, args ...any) { r.line("", format, args...) }
 
 func (r *reporter) warn(format string, args ...any) {
+	if r.json != nil {
+		r.json.Warn(fmt.Sprintf(format, args...))
+		return
+	}
 	r.line("\x1b[33m", "WARNING: "+format, args...)
 }
 
 // ready prints the list of nodes and the next steps for the user.
 func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
+	if r.json != nil {
+		var nodes []map[string]any
+		for _, n := range c.nodes {
+			nodes = append(nodes, map[string]any{"node": n.Name, "clients": n.Clients, "peers": n.Peers, "pid": n.pid()})
+		}
+		// The login link for the web UI is omitted, because it is a credential and must not end up
+		// in collected logs.
+		r.json.Info("the cluster is ready", "env_file", dir.path("env"), "nodes", nodes)
+		return
+	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n",
 		dir.shown)
@@ -209,7 +234,7 @@ func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
 	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, _ = r.file.WriteString(b.String()) // fails if standard error is closed
+	_, _ = r.file.WriteString(b.String()) // the error is ignored, because there is nowhere else to report it
 }
 
 func (n *process) number() string { return strconv.Itoa(n.Number) }

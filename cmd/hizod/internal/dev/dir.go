@@ -28,8 +28,8 @@ import (
 //	ca.pem  trust          the cluster's CA, and the trust file for verifying its audit log
 //	admin.password         of the first SecurityEngineer, mode 0600
 //	admin.token            that user's token, renewed while the cluster runs, mode 0600
-//	operators/<i>.key      age identity of operator i
-//	operators/<i>.share    share of operator i, encrypted to that identity
+//	key-holders/<i>.key      age identity of key holder i
+//	key-holders/<i>.share    share of key holder i, encrypted to that identity
 //	backups/               what `hizo backup create` makes
 //	nodes/<i>/config.yaml  for `hizod server`
 //	nodes/<i>/data/        the node's data directory
@@ -38,8 +38,8 @@ import (
 //	nodes/<i>/log
 //	nodes/<i>/pid          exists while the node runs
 //
-// Ready is set in hizo-dev.json once the setup has finished. Until then the cluster holds no user
-// data, so an interrupted setup starts over.
+// The Ready field in hizo-dev.json is set once the setup has finished. Until then the cluster holds
+// no user data, so an interrupted setup is discarded and run again.
 type clusterDir struct {
 	root  string // absolute path of the directory
 	shown string // path as shown in messages
@@ -54,7 +54,8 @@ type clusterPlan struct {
 	Ready  bool     `json:"ready"`
 	HSM    string   `json:"hsm"` // softhsm, tpm or software
 	Nodes  []member `json:"nodes"`
-	// WebPort is the port of the web UI. Node i serves the UI directly on port WebPort+i.
+	// WebPort is the port of the load balancer in front of the web UI. Node i serves the UI
+	// directly on port WebPort+i.
 	WebPort int `json:"web_port"`
 }
 
@@ -106,8 +107,8 @@ func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 	if err := d.readPlan(); err != nil {
 		return nil, err
 	}
-	// Remove the env files that a killed run left behind. Scripts wait for them, so they must not
-	// exist before the cluster is ready.
+	// Remove any env files that a killed `hizod dev` left behind. Scripts take their existence to
+	// mean that the cluster is ready.
 	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
 		return nil, err
 	}
@@ -188,7 +189,8 @@ func (d *clusterDir) writePlan() error {
 	return atomicfile.Write(d.path("hizo-dev.json"), append(data, '\n'))
 }
 
-// checkFlags checks that the flags match the cluster in the directory.
+// checkFlags returns an error if --nodes or --hsm conflicts with the existing cluster in the
+// directory.
 func (d *clusterDir) checkFlags(cmd *Cmd) error {
 	if cmd.Nodes != 0 && cmd.Nodes != len(d.plan.Nodes) {
 		return fmt.Errorf("%s holds a cluster of %d nodes, not of %d; use another --dir", d.shown,
@@ -200,9 +202,9 @@ func (d *clusterDir) checkFlags(cmd *Cmd) error {
 	return nil
 }
 
-// create deletes the files of an interrupted setup and plans a new cluster.
+// create deletes any files left by an interrupted setup, and chooses the settings of a new cluster.
 func (d *clusterDir) create(cmd *Cmd, out *reporter) error {
-	for _, name := range []string{"nodes", "operators", "ca.pem", "trust", "admin.password", "admin.token", "env"} {
+	for _, name := range []string{"nodes", "key-holders", "ca.pem", "trust", "admin.password", "admin.token", "env"} {
 		if err := os.RemoveAll(d.path(name)); err != nil {
 			return err
 		}
@@ -246,7 +248,8 @@ func newPlan(count int, kind string) (clusterPlan, error) {
 }
 
 // FreePorts returns n consecutive free loopback ports. They are below Linux's ephemeral port range,
-// which starts at 32768, so that they are still free at the next start.
+// which starts at 32768, so outgoing connections will not occupy them when the cluster is started
+// again.
 func FreePorts(n int) ([]int, error) {
 	for range 200 {
 		base := 10000 + rand.IntN(32000-10000-n)
@@ -258,7 +261,7 @@ func FreePorts(n int) ([]int, error) {
 			return ports, nil
 		}
 	}
-	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: stop other programs that listen there",
+	return nil, fmt.Errorf("cannot find %d consecutive free ports on 127.0.0.1: stop other programs that listen there",
 		n)
 }
 
@@ -278,8 +281,8 @@ func portFree(port int) bool {
 	return true
 }
 
-// shownPath returns the path to show in messages: the relative path if it is shorter, and otherwise
-// root.
+// shownPath returns how to show the path root in messages: relative to the working directory if
+// that is shorter, and otherwise unchanged.
 func shownPath(root string) string {
 	cwd, err := os.Getwd()
 	if err != nil {

@@ -19,7 +19,7 @@ func quiet(t *testing.T) *reporter {
 	return newReporter(f)
 }
 
-func TestDevDirRefusesWhatIsNotItsOwn(t *testing.T) {
+func TestDevDirRejectsWhatIsNotItsOwn(t *testing.T) {
 	root := t.TempDir()
 	precious := filepath.Join(root, "thesis.tex")
 	if err := os.WriteFile(precious, []byte("42"), 0o600); err != nil {

@@ -31,7 +31,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 		{"HIZO_TOKEN_FILE", c.dir.path("admin.token")},
 		{"HIZO_TRUST", c.dir.path("trust")},
 	}
-	// Windows sees the directory under another path, so the files are named relative to the script.
+	// The PowerShell script uses paths relative to its own location, because a Windows client that
+	// shares this directory sees it under a different path.
 	script := fmt.Appendf(nil, "$env:%s = \"%s\"\n", vars[0][0], vars[0][1])
 	for _, v := range vars[1:] {
 		script = fmt.Appendf(script, "$env:%s = \"$PSScriptRoot/%s\"\n", v[0], filepath.Base(v[1]))
@@ -53,7 +54,7 @@ func (c *localCluster) writeEnv() ([]string, error) {
 		fmt.Fprintf(&text, "export %s=%s\n", v[0], shellQuote(v[1]))
 		env = append(env, v[0]+"="+v[1])
 	}
-	// If `hizo` is not in the PATH, add the directory of this program, which normally holds it.
+	// If `hizo` is not in the PATH but is installed next to hizod, add that directory to the PATH.
 	if dir, ok := findSibling("hizo"); ok {
 		fmt.Fprintf(&text, "export PATH=\"$PATH\":%s\n", shellQuote(dir))
 		env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "PATH=") })
@@ -91,8 +92,8 @@ func shellWord(s string) string {
 }
 
 // runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command
-// runs in its own process group, which is killed when runCommand returns. It gets the terminal, if
-// there is one.
+// runs in its own process group, which is killed when runCommand returns. If there is a terminal,
+// the command runs in its foreground.
 func runCommand(ctx context.Context, command string, env []string) error {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.Env = env
@@ -106,7 +107,8 @@ func runCommand(ctx context.Context, command string, env []string) error {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin
 		signal.Ignore(syscall.SIGTTOU)
 		defer signal.Reset(syscall.SIGTTOU)
-		// the terminal may be gone
+		// Take the terminal back on return. Ignore the error, because the terminal may be closed by
+		// then.
 		defer func() { _ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp()) }()
 	}
 	if err := cmd.Start(); err != nil {
@@ -132,7 +134,7 @@ func runCommand(ctx context.Context, command string, env []string) error {
 	return err
 }
 
-// killGroup ends all processes of a process group.
+// killGroup terminates all processes in a process group.
 func killGroup(group int) {
 	if unix.Kill(-group, unix.SIGTERM) != nil {
 		return // the process group is empty

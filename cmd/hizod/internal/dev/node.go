@@ -136,7 +136,8 @@ func (n *process) waitFor(ctx context.Context, what string, check func() (bool, 
 	}
 }
 
-// withoutHizo returns the environment without variables that name a cluster or a token.
+// withoutHizo returns env without the HIZO_ variables and SOFTHSM2_CONF, which could point to
+// another cluster or HSM token.
 func withoutHizo(env []string) []string {
 	kept := make([]string, 0, len(env))
 	for _, v := range env {

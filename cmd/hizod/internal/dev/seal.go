@@ -35,8 +35,8 @@ func chooseHSM(want string, out *reporter) (string, error) {
 	}
 }
 
-// writeConfig creates the SoftHSM2 token of node i if necessary, or starts its TPM, and writes the
-// node's configuration file.
+// writeConfig writes the configuration file of node i. If the node needs a SoftHSM2 token or a
+// software TPM, writeConfig also creates the token or starts the TPM.
 func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
 	m := dir.plan.Nodes[i]
 	home := dir.node(i)

@@ -21,9 +21,9 @@ import (
 // holders' shares.
 const autoUnsealTimeout = 10 * time.Second
 
-// newOperators generates an age identity for each key holder and returns the public keys.
-func (d *clusterDir) newOperators(count int) ([]string, error) {
-	if err := os.MkdirAll(d.path("operators"), 0o700); err != nil {
+// newKeyHolders generates an age identity for each key holder and returns the public keys.
+func (d *clusterDir) newKeyHolders(count int) ([]string, error) {
+	if err := os.MkdirAll(d.path("key-holders"), 0o700); err != nil {
 		return nil, err
 	}
 	recipients := make([]string, 0, count)
@@ -34,7 +34,7 @@ func (d *clusterDir) newOperators(count int) ([]string, error) {
 		}
 		recipient := identity.Recipient().String()
 		text := "# public key: " + recipient + "\n" + identity.String() + "\n"
-		if err := atomicfile.Write(d.operator(i, "key"), []byte(text)); err != nil {
+		if err := atomicfile.Write(d.keyHolder(i, "key"), []byte(text)); err != nil {
 			return nil, err
 		}
 		recipients = append(recipients, recipient)
@@ -42,18 +42,18 @@ func (d *clusterDir) newOperators(count int) ([]string, error) {
 	return recipients, nil
 }
 
-func (d *clusterDir) operator(i int, kind string) string {
-	return d.path("operators", strconv.Itoa(i+1)+"."+kind)
+func (d *clusterDir) keyHolder(i int, kind string) string {
+	return d.path("key-holders", strconv.Itoa(i+1)+"."+kind)
 }
 
 // saveInitResponse stores the unseal shares and the trust file, which the cluster returns only
 // once.
 func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
-	if len(response.OperatorShares) != operatorCount {
-		return fmt.Errorf("initialize: %d shares for %d key holders", len(response.OperatorShares), operatorCount)
+	if len(response.KeyHolderShares) != keyHolderCount {
+		return fmt.Errorf("initialize: %d shares for %d key holders", len(response.KeyHolderShares), keyHolderCount)
 	}
-	for i, share := range response.OperatorShares {
-		if err := atomicfile.Write(d.operator(i, "share"), share); err != nil {
+	for i, share := range response.KeyHolderShares {
+		if err := atomicfile.Write(d.keyHolder(i, "share"), share); err != nil {
 			return err
 		}
 	}
@@ -79,8 +79,8 @@ func (d *clusterDir) client() (*client.Client, error) {
 	return client.New(client.Config{Addrs: addrs, CA: ca, Token: client.TokenFile(d.path("admin.token"))})
 }
 
-// resume waits until an existing cluster is running again. Its nodes unseal each other. If they
-// can't, resume enters the key holders' shares.
+// resume waits until a restarted cluster is unsealed. Normally its nodes unseal each other
+// automatically. If they can't, resume submits the key holders' unseal shares.
 func (c *localCluster) resume(ctx context.Context) error {
 	var err error
 	if c.client, err = c.dir.client(); err != nil {
@@ -117,7 +117,7 @@ func (c *localCluster) resume(ctx context.Context) error {
 	return c.login(ctx)
 }
 
-// enterShares enters key holders' shares at one node until it is unsealed.
+// enterShares submits the key holders' unseal shares to one node until that node is unsealed.
 func (c *localCluster) enterShares(ctx context.Context, one *client.Client) error {
 	for i := range unsealThreshold {
 		share, err := c.dir.share(i)
@@ -137,9 +137,9 @@ func (c *localCluster) enterShares(ctx context.Context, one *client.Client) erro
 
 // share decrypts key holder i's share.
 func (d *clusterDir) share(i int) (string, error) {
-	identities, err := sharefile.ReadIdentities(d.operator(i, "key"))
+	identities, err := sharefile.ReadIdentities(d.keyHolder(i, "key"))
 	if err != nil {
 		return "", err
 	}
-	return sharefile.Read(d.operator(i, "share"), identities)
+	return sharefile.Read(d.keyHolder(i, "share"), identities)
 }

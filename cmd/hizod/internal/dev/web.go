@@ -60,8 +60,8 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 	return nil
 }
 
-// webLink returns the URL of the web UI, with a one-time code that logs in adminUser. If the URL
-// has no code, the user can still log in with the password.
+// webLink returns the URL of the web UI, with a one-time code that logs in adminUser. If the code
+// can't be created, webLink returns the plain URL, where the user can log in with the password.
 func (c *localCluster) webLink(ctx context.Context) string {
 	page := fmt.Sprintf("http://localhost:%d/", c.dir.plan.WebPort)
 	code := auth.NewToken(auth.LinkCode)

@@ -31,7 +31,8 @@ func ReadIdentities(paths ...string) ([]age.Identity, error) {
 	return out, nil
 }
 
-// Read reads the text of a share from a file, which may be encrypted to one of the identities.
+// Read returns the unseal share in a file. If the file is encrypted with age, Read decrypts it with
+// one of the identities.
 func Read(path string, identities []age.Identity) (string, error) {
 	b, err := ReadSmall(path)
 	if err != nil {
@@ -51,7 +52,7 @@ func Read(path string, identities []age.Identity) (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// ReadSmall reads a file of at most 1 MiB.
+// ReadSmall returns up to the first 1 MiB of a file.
 func ReadSmall(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

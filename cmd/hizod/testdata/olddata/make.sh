@@ -23,9 +23,9 @@ hizo workload create train
 echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
 hizo policy put train @train.cedar
 hizo pipeline create ml/train --identity train
-hizo pipeline env set ml/train DB_PASSWORD=hizo://ml/db#password API_KEY=sealed
+hizo pipeline env set ml/train DB_PASSWORD=hizo://ml/db#password API_KEY=encrypted
 hizo pipeline key ml/train -o train.key
-printf sealed-in-2026 | hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.key --expires 365d >api-key.seal
+printf encrypted-in-2026 | hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.key --expires 365d >api-key.enc
 hizo rotation set ml/token --target generated --every 720h
 hizo rotation run ml/token --wait
 hizo cluster rotate root
@@ -40,7 +40,7 @@ END
 cd "$dir"
 CLUSTER=$dir/cluster "$programs/hizod" dev --nodes 1 --hsm software --dir "$dir/cluster" --exec "PATH='$programs':\$PATH sh '$dir/fill'"
 date -u +%s >"$dir/cluster/made"
-mv "$dir/api-key.seal" "$dir/cluster/"
+mv "$dir/api-key.enc" "$dir/cluster/"
 cd "$dir/cluster"
 rm -rf nodes/1/log nodes/1/config.yaml nodes/1/data/reserve nodes/1/data/identity lock admin.token
 tar --create --gzip --file "$archive" --directory "$dir/cluster" --owner 0 --group 0 --sort name .

@@ -28,7 +28,8 @@ type Vendor struct {
 	dir string
 }
 
-// NewVendor returns a vendor with a new key. It skips the test unless the integration tier runs.
+// NewVendor returns a vendor with a new key. It skips the test unless integration tests are
+// enabled.
 func NewVendor(t testing.TB) *Vendor {
 	t.Helper()
 	testenv.Integration(t, "swtpm-tools")

@@ -1,6 +1,6 @@
 // Package quirktest builds a PKCS#11 module for tests, which forwards calls to SoftHSM2 and can
-// imitate the quirks of other tokens. testdata/quirks.c lists them. They can be changed while a
-// process uses the module.
+// imitate the quirks of other HSMs. The quirks are listed in testdata/quirks.c, and can be turned
+// on and off while a process uses the module.
 package quirktest
 
 import (
@@ -18,7 +18,7 @@ import (
 //go:embed testdata/quirks.c
 var source string
 
-// Module is a built module.
+// Module is a PKCS#11 test module that Build has compiled.
 type Module struct {
 	Path string
 	t    testing.TB

@@ -13,7 +13,7 @@ sub ask {
     connect($conn, pack_sockaddr_un($path)) or die $!;
     syswrite $conn, "GET $_[0] HTTP/1.0\r\n\r\n";
     sysread $conn, my $response, 1024;
-    $response =~ /^\S+ 200/ or die "refused: $response";
+    $response =~ /^\S+ 200/ or die "rejected: $response";
     return $conn;
 }
 

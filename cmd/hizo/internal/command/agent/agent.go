@@ -53,7 +53,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	}
 	launch.SweepFiles(s)
 	ctx := s.Ctx
-	if cfg.Command == nil { // with a command, signals are forwarded to it instead, and the agent exits when it does
+	if cfg.Command == nil { // an agent that runs a command forwards these signals to that command instead
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 		defer stop()
@@ -97,8 +97,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// exposed returns an error that describes how a configured user could obtain the agent's
-// credential, or nil.
+// exposed checks whether a local user that the configuration allows could obtain the agent's login
+// credential. If so, it returns an error that describes how.
 func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
 	uids, shared := cfg.Untrusted()
 	if shared != nil {

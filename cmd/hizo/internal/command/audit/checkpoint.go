@@ -10,8 +10,8 @@ type checkpointCmd struct {
 	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the checkpoint to this file (default: standard output)."`
 }
 
-// Run writes the newest checkpoint that the members signed. A copy stored outside the cluster later
-// shows whether records were removed.
+// Run writes the newest audit checkpoint that the cluster members signed. A checkpoint that is
+// stored outside the cluster can later prove that no records were removed from the log.
 func (c *checkpointCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Audit().LatestCheckpoint(s.Ctx, &hizov1.CheckpointRequest{})
 	if err != nil {

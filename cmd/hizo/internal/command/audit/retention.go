@@ -14,7 +14,8 @@ type retentionCmd struct {
 	Show retentionShowCmd `cmd:"" help:"Show the retention, and which records the nodes have."`
 }
 
-// retentionPeriod is a nonzero duration, or 0 for the word "forever".
+// retentionPeriod is a command-line argument that is either a nonzero duration or the word
+// "forever", which is stored as 0.
 type retentionPeriod cli.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler.

@@ -17,14 +17,14 @@ type searchCmd struct {
 	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that users made as this pipeline."`
 	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins with this claim, such as slurm.job=42, and their requests."`
 	cli.TimeRange
-	ReleasesAndRefusals bool `help:"Only records of released values and of denied or failed requests."`
-	Limit               int  `default:"100" help:"Show at most this many records; 0: all."`
+	ReleasesAndDenials bool `help:"Only records of released values and of denied or failed requests."`
+	Limit              int  `default:"100" help:"Show at most this many records; 0: all."`
 }
 
 func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	query := &hizov1.SearchRequest{
 		Principal: c.Principal, Resource: c.Resource, Action: strings.Join(c.Action, ","), Decision: c.Decision,
-		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndDenials: c.ReleasesAndRefusals,
+		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndDenials: c.ReleasesAndDenials,
 	}
 	if c.AsPipeline.Name != "" {
 		query.AsPipeline = c.AsPipeline.String()
@@ -47,8 +47,8 @@ func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// searchAudit fetches audit records page by page, up to limit records (all if limit is 0). If keep
-// is not nil, only the records that it accepts are returned.
+// searchAudit fetches audit records page by page, up to `limit` records, or all records if `limit`
+// is 0. If the `keep` function is not nil, only the records that it accepts are returned.
 func searchAudit(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool,
 ) (*hizov1.SearchResponse, error) {
@@ -80,12 +80,14 @@ func searchAudit(
 	}
 }
 
-// maxTokenLifetime is the server's maximum lifetime of a token, and so the longest time between a
-// login and a request.
+// maxTokenLifetime is the maximum lifetime that the server allows for a token. The login that
+// issued a request's token therefore happened at most this long before the request.
 const maxTokenLifetime = 24 * time.Hour
 
-// searchByClaim first finds the logins with the claim, and then the records of the tokens that
-// those logins issued. To keep the audit log small, claims are stored only in login records.
+// searchByClaim finds the audit records of requests by callers who logged in with a given identity
+// claim. To keep the audit log small, claims are stored only in login records. So the search has
+// two steps: find the matching logins, and then find the requests that used the tokens from those
+// logins.
 func (c *searchCmd) searchByClaim(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest,
 ) (*hizov1.SearchResponse, error) {

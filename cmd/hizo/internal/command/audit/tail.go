@@ -31,8 +31,8 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 		case !c.Follow || next == 0 || !isConnectionError(err):
 			return err
 		}
-		// The stream broke after some records, for example in a failover. Resume after the last
-		// record shown.
+		// The stream broke after it delivered some records, for example during a leader failover.
+		// Resume after the last record shown.
 		request = &hizov1.TailRequest{From: next, Follow: true}
 	}
 }

@@ -86,7 +86,8 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 	}})
 }
 
-// checkSignatures checks that enough members signed the records. Unsigned records could be forged.
+// checkSignatures checks that enough cluster members signed the audit records. Unsigned records
+// could be forged.
 func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	switch {
 	case r.State.Size == 0:
@@ -101,8 +102,9 @@ func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	return nil
 }
 
-// initialState returns the state at which verification starts: the state that the last verification
-// saved, or else the genesis record in the trust file.
+// initialState returns the point in the audit log at which verification starts. That is the state
+// that the last verification saved, if any. Otherwise it is the log's first (genesis) record, which
+// the trust file identifies.
 func (c *verifyCmd) initialState() (audit.State, error) {
 	if c.State != "" {
 		state, err := readState(c.State)
@@ -114,7 +116,9 @@ func (c *verifyCmd) initialState() (audit.State, error) {
 			if trust.Cluster != state.Cluster || trust.Genesis != state.Genesis {
 				return state, fmt.Errorf("%s and %s are of different clusters", c.Trust, c.State)
 			}
-			state.Restores = trust.Restores // the saved state lacks any restore made since the last verification
+			// Take the list of restores from the trust file, because a backup may have been
+			// restored since the state was saved.
+			state.Restores = trust.Restores
 		}
 		if err == nil || !errors.Is(err, os.ErrNotExist) {
 			return state, err
@@ -152,8 +156,8 @@ func (c *verifyCmd) verify(s *cli.Session, from audit.State) (audit.Report, erro
 		r, w := io.Pipe()
 		go func() { w.CloseWithError(export(s, cl, from.Size, 0, w)) }()
 		defer r.Close()
-		// Save progress only for the live log, which can resume at any record. A file is always
-		// verified in full.
+		// Save progress only when verifying the cluster's live log, where verification can resume
+		// at any record. An export file is always verified in full.
 		p := progress{cmd: c, written: time.Now()}
 		report, err := audit.VerifyWithProgress(r, from, p.onCheckpoint)
 		if err == nil {

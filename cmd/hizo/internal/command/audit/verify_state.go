@@ -16,7 +16,7 @@ const saveInterval = 2 * time.Second
 // progress saves the state of a running verification periodically.
 type progress struct {
 	cmd     *verifyCmd
-	state   audit.State // state at the newest checkpoint with enough signers
+	state   audit.State // verification state at the newest checkpoint that enough cluster members signed
 	written time.Time
 }
 

@@ -57,8 +57,8 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 	return nil
 }
 
-// applyRemedies applies the remedy, such as a rotation, for each received secret value. It applies
-// each distinct remedy once and continues after a failure.
+// applyRemedies invalidates the received secret values by running the action in each value's Remedy
+// field, such as a rotation. It runs each distinct action once, and continues after a failure.
 func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
 	done, code := map[[3]string]bool{}, 0
 	for _, v := range values {

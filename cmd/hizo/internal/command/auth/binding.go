@@ -54,8 +54,8 @@ func (c *bindingPutCmd) Run(s *cli.Session, cl *client.Client) error {
 
 var errMatch = errors.New(`--match takes 'CLAIM == "VALUE" && CLAIM == "VALUE"' or CLAIM=VALUE: use --condition for any other expression`)
 
-// parseMatch parses one --match, which supports only == and &&. Other expressions belong in
-// --condition, which the server parses as Cedar.
+// parseMatch parses the value of one --match flag, which supports only the operators == and &&.
+// Other expressions belong in --condition, which the server parses in the Cedar policy language.
 func parseMatch(text string) ([]*hizov1.Claim, error) {
 	name, value, plain := strings.Cut(text, "=")
 	if plain && !strings.HasPrefix(value, "=") && claimName(name) {

@@ -23,8 +23,9 @@ type Cmd struct {
 	Verify verifyCmd `cmd:"" help:"Verify a backup offline. To restore one, run \"hizod restore\" on a node."`
 }
 
-// backupTimeout overrides a shorter --timeout, because the whole state is read, encrypted, written
-// and read back at a throttled rate.
+// backupTimeout is the minimum timeout for creating a backup, even if --timeout is shorter. A
+// backup is slow, because the whole state is read, encrypted, written and read back at a throttled
+// rate.
 const backupTimeout = 6 * time.Hour
 
 type createCmd struct{}
@@ -61,7 +62,7 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()),
 			fmt.Sprint(b.GetAuditRecords()),
-			fmt.Sprintf("%d of %d key holders", b.GetOperatorsNeeded(), b.GetOperators()))
+			fmt.Sprintf("%d of %d key holders", b.GetKeyHoldersNeeded(), b.GetKeyHolders()))
 	}
 	if s.Flags.Format == "table" {
 		s.Note("%s; the listed files are not verified: `hizo backup verify FILE` verifies one", r.GetDestination())
@@ -87,7 +88,8 @@ type verifyCmd struct {
 	MinSigners int    `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the backup has at least N members."`
 }
 
-// Run verifies a backup offline. It needs the trust file, but no running node and no unseal share.
+// Run verifies a backup offline. It needs only the trust file from `hizo cluster init`, not a
+// running node or a key holder's share.
 func (c *verifyCmd) Run(s *cli.Session) error {
 	if c.Trust == "" {
 		return errors.New("no trust file configured: pass --trust FILE, which `hizo cluster init` wrote")
@@ -122,7 +124,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			h.Records-1, report.Seq)},
 		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers),
 			report.State.Size)},
-		{"unsealed by", fmt.Sprintf("%d of %d key holders", h.Threshold, h.Operators)},
+		{"unsealed by", fmt.Sprintf("%d of %d key holders", h.Threshold, h.KeyHolders)},
 		{"size of the state", sizeText(h.Bytes)},
 	}
 	behind := uint64(0)
@@ -144,18 +146,18 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		rows = append(rows, []string{"missing", text})
 	}
 	return s.ShowValue(struct {
-		Verified  bool   `json:"verified"`
-		Cluster   string `json:"cluster"`
-		Time      int64  `json:"time_unix_ms,string"`
-		Records   uint64 `json:"audit_records,string"`
-		Record    uint64 `json:"audit_record_of_it,string"`
-		Signers   int    `json:"signers"`
-		Threshold int    `json:"operators_needed"`
-		Operators int    `json:"operators"`
-		SHA256    string `json:"sha256"`
-		Missing   uint64 `json:"missing_records,string"`
+		Verified   bool   `json:"verified"`
+		Cluster    string `json:"cluster"`
+		Time       int64  `json:"time_unix_ms,string"`
+		Records    uint64 `json:"audit_records,string"`
+		Record     uint64 `json:"audit_record_of_it,string"`
+		Signers    int    `json:"signers"`
+		Threshold  int    `json:"key_holders_needed"`
+		KeyHolders int    `json:"key_holders"`
+		SHA256     string `json:"sha256"`
+		Missing    uint64 `json:"missing_records,string"`
 	}{
-		true, h.Cluster, report.Time, h.Records, report.Seq, len(report.State.Signers), h.Threshold, h.Operators,
+		true, h.Cluster, report.Time, h.Records, report.Seq, len(report.State.Signers), h.Threshold, h.KeyHolders,
 		hex.EncodeToString(report.Digest[:]), behind,
 	}, cli.Table{Rows: rows})
 }

@@ -71,7 +71,7 @@ func TestAttest(t *testing.T) {
 		{c.Engineer, "n2", maker.Certificate.Raw, fsm.Failed, "in PEM"},
 		{c.Engineer, "n3", maker.PEM, fsm.Failed, "the TPM holds no certificate"},
 		{c.Engineer, "n4", maker.PEM, fsm.Failed, "its seal is of the type software"},
-		{c.Engineer, "n9", maker.PEM, fsm.Failed, "has not asked to join"},
+		{c.Engineer, "n9", maker.PEM, fsm.Failed, "node n9 not found"},
 		{auditor, "n2", maker.PEM, fsm.Denied, "only the roles Operator and SecurityEngineer"},
 	} {
 		cmd := attestCmd{Node: step.node, Roots: filepath.Join(t.TempDir(), "makers.pem")}

@@ -41,8 +41,8 @@ func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(m, err, membershipTable(m))
 }
 
-// milliseconds converts d to milliseconds. It returns nil for nil, which means that the setting is
-// left unchanged.
+// milliseconds converts d to milliseconds. If d is nil it returns nil, which leaves the setting
+// unchanged.
 func milliseconds(d *time.Duration) *int64 {
 	if d == nil {
 		return nil

@@ -73,11 +73,13 @@ func memberState(m *hizov1.Member) string {
 	case m.GetVoter():
 		return "voter"
 	case !m.GetApproved():
-		return "waiting" // for its approval
+		return "waiting" // the member has not been approved yet
 	case m.GetNonVoter():
 		return "non-voter"
 	}
-	return "joining" // it is catching up, or has to stay up to date for the stabilization time
+	// The member is still catching up with the leader, or has not been up to date for long enough
+	// to count as stable.
+	return "joining"
 }
 
 // formatReachability describes whether the leader can reach a member, and how far it lags.
@@ -88,7 +90,7 @@ func formatReachability(m *hizov1.Member) string {
 	case behind >= 2*time.Second:
 		return behind.Round(time.Second).String() + " behind"
 	case m.GetAppliedIndex() == 0:
-		return "-" // not probed yet
+		return "-" // the leader has not probed this member yet
 	}
 	return "yes"
 }
@@ -130,9 +132,10 @@ func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showMember(s, resp, err)
 }
 
-// key returns the fingerprint to approve. Without --fingerprint it uses the node's current key, and
-// prints the fingerprint for comparison with `hizod identity`. The approval request includes the
-// fingerprint, so that it cannot approve another node that has taken the name in the meantime.
+// key returns the fingerprint of the key to approve. Without --fingerprint, it looks up the node's
+// current key and prints the fingerprint, so that the user can compare it with the output of `hizod
+// identity`. Approving by fingerprint ensures that a different node cannot get the approval by
+// taking the name in the meantime.
 func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 	if c.Fingerprint != "" {
 		return c.Fingerprint, nil

@@ -17,7 +17,7 @@ import (
 
 type initCmd struct {
 	Bootstrap       string   `required:"" type:"path" placeholder:"FILE" help:"The file that the uninitialized node wrote into its data directory."`
-	Operator        []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of a key holder, or @FILE; one flag for each key holder."`
+	KeyHolder       []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of a key holder, or @FILE; one flag for each key holder."`
 	Threshold       uint32   `required:"" placeholder:"N" help:"Number of key holders required to unseal the cluster."`
 	Name            string   `default:"hizo" help:"The cluster's name."`
 	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrollment code and the one-time link into this directory, which must not hold those of another cluster."`
@@ -29,18 +29,18 @@ func (c *initCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	operators, err := keyshare.ParseRecipients(c.Operator)
+	keyHolders, err := keyshare.ParseRecipients(c.KeyHolder)
 	if err != nil {
 		return err
 	}
-	if c.Threshold < 1 || int(c.Threshold) > len(operators) {
+	if c.Threshold < 1 || int(c.Threshold) > len(keyHolders) {
 		return fmt.Errorf("--threshold %d does not fit %d key holders: choose a number from 1 to %d", c.Threshold,
-			len(operators), len(operators))
+			len(keyHolders), len(keyHolders))
 	}
-	// Check the output directory before initializing the cluster, because the unseal shares are
-	// returned only once.
+	// Check the output directory before initializing the cluster. The cluster returns the unseal
+	// shares only once, so they would be lost if they could not be written.
 	if c.Out != "" {
-		if err := c.prepare(len(operators)); err != nil {
+		if err := c.prepare(len(keyHolders)); err != nil {
 			return err
 		}
 	}
@@ -61,7 +61,7 @@ func (c *initCmd) Run(s *cli.Session) error {
 	}
 	defer cl.Close()
 	made, err := cl.Cluster().Init(s.Ctx, &hizov1.InitRequest{
-		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold,
+		BootstrapToken: boot.Token, Name: c.Name, KeyHolders: keyHolders, Threshold: c.Threshold,
 		RequireHardware: c.RequireHardware, Link: true,
 	})
 	if err != nil {
@@ -78,9 +78,9 @@ func (c *initCmd) Run(s *cli.Session) error {
 
 func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
 
-// files returns the contents of the files to write to --out, keyed by file name. If the response is
-// nil, the contents are empty.
-func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]byte {
+// files returns the contents of the files to write to --out, keyed by file name. Pass a nil
+// response to get only the file names.
+func (c *initCmd) files(made *hizov1.InitResponse, keyHolders int) map[string][]byte {
 	files := map[string][]byte{
 		"ca.pem":     made.GetCaPem(),
 		"trust":      []byte(strings.TrimSpace(made.GetTrust()) + "\n"),
@@ -89,9 +89,9 @@ func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]b
 	if made == nil || made.GetLinkCode() != "" {
 		files["link"] = []byte(cli.LinkURL("", made.GetLinkCode()) + "\n")
 	}
-	for i := range operators {
+	for i := range keyHolders {
 		files[shareFile(i)] = nil
-		if shares := made.GetOperatorShares(); i < len(shares) {
+		if shares := made.GetKeyHolderShares(); i < len(shares) {
 			files[shareFile(i)] = shares[i]
 		}
 	}
@@ -99,11 +99,11 @@ func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]b
 }
 
 // prepare creates the --out directory and checks that all files can be written to it.
-func (c *initCmd) prepare(operators int) error {
+func (c *initCmd) prepare(keyHolders int) error {
 	if err := os.MkdirAll(c.Out, 0o700); err != nil {
 		return fmt.Errorf("--out: %w", err)
 	}
-	for name := range c.files(nil, operators) {
+	for name := range c.files(nil, keyHolders) {
 		if _, err := os.Lstat(filepath.Join(c.Out, name)); !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("--out: %s exists in %s: choose another directory", name, c.Out)
 		}
@@ -117,7 +117,7 @@ func (c *initCmd) prepare(operators int) error {
 
 func (c *initCmd) write(made *hizov1.InitResponse) error {
 	var errs []error
-	for name, data := range c.files(made, len(made.GetOperatorShares())) {
+	for name, data := range c.files(made, len(made.GetKeyHolderShares())) {
 		mode := os.FileMode(0o600)
 		if name == "ca.pem" || name == "trust" {
 			mode = 0o644
@@ -127,13 +127,13 @@ func (c *initCmd) write(made *hizov1.InitResponse) error {
 	return errors.Join(errs...)
 }
 
-// initialized is the JSON output of `hizo cluster init`. It has strings where the protobuf message
-// has bytes.
+// initialized is the JSON output of `hizo cluster init`. It uses strings for the fields that are
+// bytes in the protobuf response.
 type initialized struct {
 	ClusterID         string   `json:"cluster_id"`
 	CA                string   `json:"ca_pem"`
 	Trust             string   `json:"trust"`
-	OperatorShares    []string `json:"operator_shares"`
+	KeyHolderShares   []string `json:"key_holder_shares"`
 	EnrollmentCode    string   `json:"enrollment_code"`
 	EnrollmentExpires int64    `json:"enrollment_expires_unix,string"`
 	Link              string   `json:"link,omitempty"`
@@ -148,8 +148,8 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	if code := made.GetLinkCode(); code != "" {
 		r.Link = cli.LinkURL("", code)
 	}
-	for _, share := range made.GetOperatorShares() {
-		r.OperatorShares = append(r.OperatorShares, string(share))
+	for _, share := range made.GetKeyHolderShares() {
+		r.KeyHolderShares = append(r.KeyHolderShares, string(share))
 	}
 	if s.Flags.Format != "table" {
 		return s.ShowValue(r, cli.Table{})
@@ -159,21 +159,21 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	enroll := "hizo login --enroll --user NAME"
 	if dir == "" {
 		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
-		for i, share := range r.OperatorShares {
+		for i, share := range r.KeyHolderShares {
 			fmt.Fprintf(&b, "\nShare of key holder %d, encrypted to that key holder's key:\n%s", i+1,
 				strings.TrimRight(share, "\n")+"\n")
 		}
 		fmt.Fprintf(&b, "\nEnrollment code of the first SecurityEngineer, valid once until %s:\n%s\n",
 			cli.FormatTime(r.EnrollmentExpires), r.EnrollmentCode)
-	} else { // the enrollment code stays in its file and is not shown on the terminal
+	} else { // the results are in files, so print only the file names and not the enrollment code
 		fmt.Fprintf(&b,
 			"\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrollment,\nthe code of the first SecurityEngineer, valid once until %s\n",
-			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrollmentExpires))
+			dir, shareFile(len(r.KeyHolderShares)-1), cli.FormatTime(r.EnrollmentExpires))
 		enroll += " --code-file " + filepath.Join(dir, "enrollment")
 	}
 	switch {
 	case r.Link == "":
-		s.Note("warning: the cluster created no one-time link for the web UI: `hizo user link NAME --by-operators` creates one")
+		s.Note("warning: the cluster created no one-time link for the web UI: `hizo user link NAME --by-key-holders` creates one")
 	case dir == "":
 		fmt.Fprintf(&b,
 			"\nOne-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI:\n%s\n", r.Link)

@@ -12,8 +12,9 @@ type recoverAccessCmd struct {
 	Out string `type:"path" placeholder:"FILE" help:"Write the code into this new file (mode 0600). Without it, the code is shown once."`
 }
 
-// Run generates a recovery code locally. The key holders submit only its hash to the cluster, so
-// the code is useless until they approve it.
+// Run generates a recovery code locally, without contacting the cluster. The code becomes valid
+// only after the key holders have approved it, which they do by sending the code's hash to the
+// cluster.
 func (c *recoverAccessCmd) Run(s *cli.Session) error {
 	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()

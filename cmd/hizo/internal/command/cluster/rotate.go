@@ -10,36 +10,36 @@ import (
 )
 
 type rotateCmd struct {
-	Subject   string   `arg:"" help:"root, node-shares, operator-shares, certificates, vaults, or vault/NAME."`
-	Operator  []string `placeholder:"RECIPIENT" help:"operator-shares: the age recipient of a key holder, or @FILE; one flag for each (default: the same key holders as now)."`
-	Threshold uint32   `placeholder:"N" help:"operator-shares: number of key holders required to unseal the cluster (default: unchanged)."`
-	Abort     bool     `help:"operator-shares: discard new shares that are not in force yet."`
+	Subject   string   `arg:"" help:"root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
+	KeyHolder []string `placeholder:"RECIPIENT" help:"key-holder-shares: the age recipient of a key holder, or @FILE; one flag for each (default: the same key holders as now)."`
+	Threshold uint32   `placeholder:"N" help:"key-holder-shares: number of key holders required to unseal the cluster (default: unchanged)."`
+	Abort     bool     `help:"key-holder-shares: discard new shares that are not in force yet."`
 }
 
 func (c *rotateCmd) Run(s *cli.Session, cl *client.Client) error {
-	operators, err := keyshare.ParseRecipients(c.Operator)
+	keyHolders, err := keyshare.ParseRecipients(c.KeyHolder)
 	if err != nil {
 		return err
 	}
 	if !c.Abort {
 		return rotateKeys(s, cl, &hizov1.RotateRequest{
-			Subject: c.Subject, Operators: operators, Threshold: c.Threshold,
+			Subject: c.Subject, KeyHolders: keyHolders, Threshold: c.Threshold,
 		})
 	}
-	if c.Subject != "operator-shares" {
-		return errors.New("--abort works for operator-shares only: other keys are rotated immediately")
+	if c.Subject != "key-holder-shares" {
+		return errors.New("--abort works for key-holder-shares only: other keys are rotated immediately")
 	}
-	r, err := cl.Keys().AbortOperatorShares(s.Ctx, &hizov1.AbortOperatorSharesRequest{})
+	r, err := cl.Keys().AbortKeyHolderShares(s.Ctx, &hizov1.AbortKeyHolderSharesRequest{})
 	return s.ShowResult(r, err, cli.Pair("dropped", c.Subject))
 }
 
-// rotateKeys starts the rotation of some of the cluster's own keys.
+// rotateKeys starts rotating the cluster's internal keys that req selects.
 func rotateKeys(s *cli.Session, cl *client.Client, req *hizov1.RotateRequest) error {
 	k, err := cl.Keys().Rotate(s.Ctx, req)
 	if err != nil {
 		return err
 	}
-	if req.GetSubject() == "operator-shares" {
+	if req.GetSubject() == "key-holder-shares" {
 		s.Note("the old shares stay in force until enough key holders have confirmed that they can read the new ones: hizo operator confirm --identity FILE")
 	}
 	return s.Show(k, keyTable(k))

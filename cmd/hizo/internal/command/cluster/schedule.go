@@ -15,7 +15,7 @@ type scheduleCmd struct {
 }
 
 type scheduleSetCmd struct {
-	Subject string       `arg:"" help:"root, node-shares, operator-shares, certificates, vaults, or vault/NAME."`
+	Subject string       `arg:"" help:"root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
 	Every   cli.Duration `placeholder:"DURATION" help:"Interval, for example 720h."`
 	Cron    string       `placeholder:"EXPR" help:"Cron expression, for example \"0 3 1 * *\"."`
 	TZ      string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window (default UTC)."`

@@ -40,7 +40,7 @@ func (statusCmd) Run(s *cli.Session) error {
 		{"leader", strings.TrimSpace(cli.OrDash(best.GetLeaderId()) + " " + best.GetLeaderAddr())},
 		{"cluster time", cli.FormatTimeMilli(best.GetClusterTimeUnixMs())},
 	}}
-	if best.GetLevel() > 0 { // the level is returned only to authenticated clients
+	if best.GetLevel() > 0 { // the cluster's feature level is returned only to authenticated clients
 		t.Add("level", fmt.Sprint(best.GetLevel()))
 	}
 	for _, w := range best.GetWarnings() {
@@ -98,8 +98,8 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	defer one.Close()
 	n.status, n.err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 	if client.IsReason(n.err, hizov1.ReasonUnauthenticated) || client.IsReason(n.err, hizov1.ReasonPermissionDenied) {
-		// The token has expired or is not allowed to read the full status. Retry without it to get
-		// the public part.
+		// The token has expired or is not allowed to read the full status. Retry without a token to
+		// get the status fields that are public.
 		cfg.Token, cfg.Addrs = nil, []string{addr}
 		public, err := client.New(cfg)
 		if err != nil {
@@ -133,7 +133,8 @@ func bestStatus(nodes []nodeStatus) (best *hizov1.StatusResponse) {
 	return best
 }
 
-// sealedText says whether a node is sealed, and how many shares have been entered.
+// sealedText describes whether a node is sealed and, if so, how many unseal shares the key holders
+// have entered.
 func sealedText(st *hizov1.StatusResponse) string {
 	switch {
 	case !st.GetSealed():

@@ -1,4 +1,5 @@
-// Package integration implements `hizo integration`, which serves S3 clients and Slurm.
+// Package integration implements `hizo integration`, which provides credentials to S3 clients and
+// identities to Slurm jobs.
 package integration
 
 // Cmd is `hizo integration`.

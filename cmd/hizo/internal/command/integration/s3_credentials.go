@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// Bounds of an access key's lifetime. During a key's last 15 minutes, boto3 refreshes it before
-// every request. The cluster allows at most one hour.
+// Bounds of an access key's lifetime. The minimum exceeds 15 minutes, because boto3 refreshes a key
+// before every request once less than that remains. The maximum is the cluster's limit.
 const (
 	minKeyLifetime = 16 * time.Minute
 	maxKeyLifetime = time.Hour

@@ -81,11 +81,12 @@ func (c *slurmPrologCmd) Run() error {
 
 type slurmEpilogCmd struct{ slurmDir }
 
-// Timeouts of the Slurm Epilog. They are short, because Slurm starts no job on a node while an
-// Epilog runs there.
+// Timeouts of the Epilog, the script that Slurm runs after each job. They are short, because Slurm
+// starts no job on a node while an Epilog runs there.
 const (
-	epilogSweep  = 3 * time.Second
-	epilogRevoke = 12 * time.Second // long enough for a failover, or for one wait in the login queue
+	epilogSweep = 3 * time.Second
+	// long enough for a leader failover, or for one wait when logins are rate-limited
+	epilogRevoke = 12 * time.Second
 )
 
 // Run cleans up after a Slurm job. It performs every step, even if an earlier step fails.
@@ -110,8 +111,9 @@ func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	return failed
 }
 
-// revoke logs in as the job to revoke its leases, so that a Slurm node needs no permissions of its
-// own. It signs a new token, because the job's token may have expired.
+// revoke revokes the job's leases. It logs in as the job, so that the Slurm node needs no
+// permissions of its own. It signs a new token for that login, because the job's token may have
+// expired.
 func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 	ctx, cancel := context.WithTimeout(ctx, epilogRevoke)
 	defer cancel()

@@ -55,8 +55,8 @@ func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// each repeats a request until all selected leases are processed, because one request handles a
-// limited number.
+// each repeats a request until all selected leases are processed, because the cluster handles only
+// a limited number of leases per request.
 func (c *failedLeases) each(
 	s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error),
 ) error {

@@ -70,12 +70,12 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err := cli.WritePrivate(path, []byte(response.GetToken()+"\n")); err != nil {
 		return fmt.Errorf("you are logged in, but the token can't be written to %s (%w): make that file writable and log in again", path, err)
 	}
-	response.Token = "" // the token is in its file only, never on the terminal
+	response.Token = "" // the token is saved in the token file and must not be printed
 	return s.ShowLogin(response, nil)
 }
 
-// currentPrincipal returns the identity that the token in a file belongs to. It is empty if there
-// is no valid token, or if the cluster does not respond in time.
+// currentPrincipal returns the identity that owns the token in the file at path. It returns "" if
+// there is no valid token, or if the cluster does not respond in time.
 func currentPrincipal(s *cli.Session, cfg client.Config, path string) string {
 	cfg.Token, cfg.Certificate = client.TokenFile(path), nil
 	cl, err := client.New(cfg)

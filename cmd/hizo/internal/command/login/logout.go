@@ -19,7 +19,8 @@ type LogoutCmd struct {
 }
 
 func (c *LogoutCmd) Run(s *cli.Session) error {
-	if job := (joblogin.Job{}); c.Leases && job.FromEnvironment(s) { // a job with a workload token has no token file, so it must log in first
+	// a job that uses a workload token has no saved login, so log in before revoking its leases
+	if job := (joblogin.Job{}); c.Leases && job.FromEnvironment(s) {
 		cl, err := job.Connect(s)
 		if err != nil {
 			return err
@@ -55,8 +56,8 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 	return s.ShowNote(revoked, "logged out; revoked tokens: %d", revoked.GetRevoked())
 }
 
-// revoke revokes the token. It opens its own connection, so that --force works even if no cluster
-// is configured.
+// revoke revokes the token. The client is created here instead of being passed to Run, so that
+// --force works even if no cluster is configured.
 func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
 	cl, err := s.Connect()
 	if err != nil {
@@ -65,7 +66,7 @@ func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
 	return c.end(s, cl)
 }
 
-// end logs out. If leases are to be revoked, it revokes them first, while the token is still valid.
+// end logs out. With --leases, it first revokes the login's leases, while the token is still valid.
 func (c *LogoutCmd) end(s *cli.Session, cl *client.Client) (*hizov1.LogoutResponse, error) {
 	if c.Leases {
 		if _, err := cl.Leases().Revoke(s.Ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true}); err != nil {

@@ -12,7 +12,7 @@ import (
 
 type approveAccessCmd struct {
 	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Get it from the person who ran it."`
-	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-operators\". It does not create a SecurityEngineer."`
+	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-key-holders\". It does not create a SecurityEngineer."`
 	keyshare.Flags
 }
 
@@ -21,7 +21,7 @@ func (c *approveAccessCmd) Run(s *cli.Session) error {
 	if err != nil || len(hash) != 32 {
 		return fmt.Errorf("%q is not an ID from `hizo cluster recover-access`: it has 64 hex digits", c.ID)
 	}
-	cfg, err := s.Config() // no token is needed: the share authenticates the request
+	cfg, err := s.Config() // no token is needed: the key holder's unseal share authenticates the request
 	if err != nil {
 		return err
 	}

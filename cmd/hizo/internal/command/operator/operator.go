@@ -57,11 +57,11 @@ func (c *keygenCmd) Run(s *cli.Session) error {
 }
 
 type sharesCmd struct {
-	Out string `type:"path" placeholder:"DIR" help:"Write each key holder's encrypted share into DIR as operator-N.age."`
+	Out string `type:"path" placeholder:"DIR" help:"Write each key holder's encrypted share into DIR as key-holder-N.age."`
 }
 
 func (c *sharesCmd) Run(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
+	l, err := cl.Keys().KeyHolderShares(s.Ctx, &hizov1.KeyHolderSharesRequest{})
 	if err != nil {
 		return err
 	}
@@ -70,16 +70,16 @@ func (c *sharesCmd) Run(s *cli.Session, cl *client.Client) error {
 			return fmt.Errorf("--out: %w", err)
 		}
 		for _, share := range l.GetShares() {
-			path := filepath.Join(c.Out, fmt.Sprintf("operator-%d.age", share.GetOperator()))
+			path := filepath.Join(c.Out, fmt.Sprintf("key-holder-%d.age", share.GetKeyHolder()))
 			if err := cli.WriteNew(path, share.GetFile(), 0o600); err != nil {
-				return fmt.Errorf("write the share of key holder %d: %w", share.GetOperator(), err)
+				return fmt.Errorf("write the share of key holder %d: %w", share.GetKeyHolder(), err)
 			}
 		}
 	}
 	return s.Show(l, sharesTable(s, l))
 }
 
-func sharesTable(s *cli.Session, l *hizov1.OperatorSharesResponse) cli.Table {
+func sharesTable(s *cli.Session, l *hizov1.KeyHolderSharesResponse) cli.Table {
 	if l.GetInForce() {
 		s.Note("these shares are in force: any %d of %d unseal the cluster", l.GetThreshold(), len(l.GetShares()))
 	} else {
@@ -91,7 +91,7 @@ func sharesTable(s *cli.Session, l *hizov1.OperatorSharesResponse) cli.Table {
 		if len(recipient) > 24 {
 			recipient = recipient[:24] + "…"
 		}
-		t.Add(fmt.Sprint(share.GetOperator()), cli.FormatTime(share.GetConfirmedUnix()), recipient)
+		t.Add(fmt.Sprint(share.GetKeyHolder()), cli.FormatTime(share.GetConfirmedUnix()), recipient)
 	}
 	return t
 }
@@ -101,10 +101,11 @@ type confirmCmd struct {
 	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
 }
 
-// Run finds the unseal share that the age identity can decrypt, and sends a confirmation code
-// derived from the share to prove possession. The share itself is not sent.
+// Run proves to the cluster that a key holder can decrypt their new unseal share. It finds the
+// share that the holder's age identity decrypts, and sends a confirmation code derived from that
+// share. The share itself is not sent.
 func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
+	l, err := cl.Keys().KeyHolderShares(s.Ctx, &hizov1.KeyHolderSharesRequest{})
 	if err != nil {
 		return err
 	}
@@ -118,7 +119,7 @@ func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 		share, err := sharetext.Decode(string(plain))
 		clear(plain)
 		if err != nil {
-			return fmt.Errorf("the new share of key holder %d: %w", one.GetOperator(), err)
+			return fmt.Errorf("the new share of key holder %d: %w", one.GetKeyHolder(), err)
 		}
 		code := sharetext.Confirmation(share)
 		clear(share)
@@ -127,8 +128,8 @@ func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 				return fmt.Errorf("save the new share: %w", err)
 			}
 		}
-		r, err := cl.Keys().ConfirmOperatorShare(s.Ctx,
-			&hizov1.ConfirmOperatorShareRequest{Operator: one.GetOperator(), Code: code})
+		r, err := cl.Keys().ConfirmKeyHolderShare(s.Ctx,
+			&hizov1.ConfirmKeyHolderShareRequest{KeyHolder: one.GetKeyHolder(), Code: code})
 		if err != nil {
 			return err
 		}

@@ -26,7 +26,8 @@ func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showPipeline(s, p, err)
 }
 
-// noteAllFields warns that wildcard references also grant fields that are added later.
+// noteAllFields warns that a wildcard reference, which selects all fields of a secret, also gives
+// the pipeline any fields that are added later.
 func noteAllFields(s *cli.Session, variables []*hizov1.PipelineVariable) {
 	for _, v := range variables {
 		if ref, _ := name.ParseGrant(v.GetReference()); ref.Field == name.AllFields && ref.Version == 0 {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -27,7 +27,7 @@ type encryptResult struct {
 	KeyID       string `json:"key_id"`
 	Digest      string `json:"digest"`
 	ExpiresUnix int64  `json:"expires_unix,string"`
-	Seal        string `json:"seal"`
+	Encrypted   string `json:"encrypted"`
 }
 
 // Run encrypts a value offline. It needs the pipeline's key file and the certificate of the
@@ -47,7 +47,7 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	}
 	now := time.Now()
 	expires := now.Add(time.Duration(c.Expires)).Unix()
-	if err := sealedvalue.CheckExpiry(now, expires); err != nil {
+	if err := encryptedvar.CheckExpiry(now, expires); err != nil {
 		return err
 	}
 	value, err := c.value(s)
@@ -55,29 +55,29 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	sealed, err := sealedvalue.New(key.Public, key.Target(c.Name), expires, secret.New(value))
+	encrypted, err := encryptedvar.New(key.Public, key.Target(c.Name), expires, secret.New(value))
 	if err != nil {
 		return err
 	}
 	if s.Flags.Format == "table" {
-		_, err = fmt.Fprintln(s.Stdout, sealed.Text())
+		_, err = fmt.Fprintln(s.Stdout, encrypted.Text())
 		return err
 	}
-	digest := sealed.Digest()
+	digest := encrypted.Digest()
 	return s.ShowValue(encryptResult{
-		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(sealed.KeyID[:]),
+		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(encrypted.KeyID[:]),
 		Digest:      hex.EncodeToString(digest[:]),
-		ExpiresUnix: expires, Seal: sealed.Text(),
+		ExpiresUnix: expires, Encrypted: encrypted.Text(),
 	}, cli.Table{})
 }
 
 // pipelineKey reads a key file and checks that the cluster's CA signed it.
-func pipelineKey(s *cli.Session, path string) (*sealedvalue.Key, error) {
-	file, err := cli.ReadFile(path, sealedvalue.MaxKeyFile)
+func pipelineKey(s *cli.Session, path string) (*encryptedvar.Key, error) {
+	file, err := cli.ReadFile(path, encryptedvar.MaxKeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("key file: %w", err)
 	}
-	key, err := sealedvalue.ParseKey(file)
+	key, err := encryptedvar.ParseKey(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

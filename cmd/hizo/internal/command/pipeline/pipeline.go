@@ -1,5 +1,5 @@
-// Package pipeline implements `hizo pipeline`, which manages pipelines, their variables and
-// their encrypted values.
+// Package pipeline implements `hizo pipeline`, which manages pipelines and their variables,
+// including encrypted variables.
 package pipeline
 
 import (
@@ -30,7 +30,7 @@ type Cmd struct {
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
 	Key       keyCmd       `cmd:"" help:"Print or rotate the public key that variables are encrypted to."`
-	Revoke    revokeCmd    `cmd:"" name:"revoke-seal" help:"Revoke an encrypted variable, so that no run gets it any more."`
+	Revoke    revokeCmd    `cmd:"" name:"revoke-encrypted" help:"Revoke an encrypted variable, so that no run gets it any more."`
 	Encrypt   encryptCmd   `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
 	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
 }
@@ -178,19 +178,21 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type revokeCmd struct {
 	pipelineOf
-	Seal string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
+	Encrypted string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
 }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
-	req := &hizov1.RevokeEncryptedVariableRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Encrypted: c.Seal}
-	if c.Seal == "-" {
+	req := &hizov1.RevokeEncryptedVariableRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Encrypted: c.Encrypted,
+	}
+	if c.Encrypted == "-" {
 		text, err := s.ReadStdin()
 		if err != nil {
 			return err
 		}
 		req.Encrypted = string(cli.TrimNewline(text))
 	}
-	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetEncrypted(), "seal:")); err == nil {
+	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetEncrypted(), "sha256:")); err == nil {
 		req.Encrypted, req.Digest = "", digest
 	}
 	r, err := cl.Pipelines().RevokeEncryptedVariable(s.Ctx, req)

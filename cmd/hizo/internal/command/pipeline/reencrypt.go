@@ -6,10 +6,10 @@ import (
 	"fmt"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/sealedfile"
+	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
 )
 
 type reencryptCmd struct {
@@ -34,18 +34,18 @@ type reencryptResult struct {
 type configFile struct {
 	path   string
 	text   []byte
-	values []sealedfile.Value
+	values []varfile.Value
 }
 
-// Run sends all encrypted variables to the cluster, which encrypts them to the newest keys of their
-// pipelines. No file is changed before the cluster has responded for all values of all files.
-// Nothing is decrypted on this machine.
+// Run sends the files' encrypted variables to the cluster, which re-encrypts each with the newest
+// key of its pipeline. No file is changed until the cluster has responded for all variables in all
+// files. Nothing is decrypted on this machine.
 func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	files, err := c.read()
 	if err != nil {
 		return err
 	}
-	results, err := resealAll(s, cl, c.Pipeline, files)
+	results, err := reencryptAll(s, cl, c.Pipeline, files)
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 		var texts []string
 		changed := false
 		for _, v := range f.values {
-			a := results[resealKey{v.Name, v.Sealed.Text()}]
+			a := results[reencryptKey{v.Name, v.Encrypted.Text()}]
 			texts = append(texts, a.GetEncrypted())
 			changed = changed || !a.GetUnchanged()
 			out = append(out, reencryptResult{
@@ -65,7 +65,7 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 				cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
 		}
 		if changed && !c.DryRun {
-			if err := f.write(sealedfile.Replace(f.text, f.values, texts)); err != nil {
+			if err := f.write(varfile.Replace(f.text, f.values, texts)); err != nil {
 				return fmt.Errorf("%s: %w", f.path, err)
 			}
 		}
@@ -77,18 +77,18 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 	var files []configFile
 	some := false
 	for _, path := range c.Files {
-		format := sealedfile.Format(c.As)
+		format := varfile.Format(c.As)
 		var err error
 		if c.As == "" {
-			if format, err = sealedfile.FormatOf(path); err != nil {
+			if format, err = varfile.FormatOf(path); err != nil {
 				return nil, fmt.Errorf("%s: %w", path, err)
 			}
 		}
 		f := configFile{path: path}
-		if f.text, err = cli.ReadFile(path, sealedfile.MaxFile); err != nil {
+		if f.text, err = cli.ReadFile(path, varfile.MaxFile); err != nil {
 			return nil, err
 		}
-		if f.values, err = sealedfile.Find(format, f.text); err != nil {
+		if f.values, err = varfile.Find(format, f.text); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		some = some || len(f.values) > 0
@@ -100,43 +100,44 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 	return files, nil
 }
 
-// resealKey identifies an encrypted variable, which may occur in several files.
-type resealKey struct{ variable, text string }
+// reencryptKey identifies an encrypted variable, which may occur in several files.
+type reencryptKey struct{ variable, text string }
 
 // Limits of one re-encryption request: the number of values and the size in bytes. The server's
 // limits are higher.
 const (
-	resealItems = 64
-	resealBytes = 512 << 10
+	reencryptItems = 64
+	reencryptBytes = 512 << 10
 )
 
-// resealAll asks the cluster to re-encrypt the values, and returns its response for each value.
-// Requests are batched by encryption key, because the cluster identifies the pipeline by the key.
-func resealAll(
+// reencryptAll asks the cluster to re-encrypt the values, and returns the response for each value.
+// Each request holds only values that share an encryption key, because the cluster uses that key to
+// identify the request's pipeline.
+func reencryptAll(
 	s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile,
-) (map[resealKey]*hizov1.ReencryptResponse_Item, error) {
-	results := map[resealKey]*hizov1.ReencryptResponse_Item{}
-	var keys [][sealedvalue.KeyIDSize]byte
-	byKey := map[[sealedvalue.KeyIDSize]byte][]resealKey{}
+) (map[reencryptKey]*hizov1.ReencryptResponse_Item, error) {
+	results := map[reencryptKey]*hizov1.ReencryptResponse_Item{}
+	var keys [][encryptedvar.KeyIDSize]byte
+	byKey := map[[encryptedvar.KeyIDSize]byte][]reencryptKey{}
 	for _, f := range files {
 		for _, v := range f.values {
-			k := resealKey{v.Name, v.Sealed.Text()}
+			k := reencryptKey{v.Name, v.Encrypted.Text()}
 			if _, known := results[k]; known {
 				continue
 			}
 			results[k] = nil
-			if byKey[v.Sealed.KeyID] == nil {
-				keys = append(keys, v.Sealed.KeyID)
+			if byKey[v.Encrypted.KeyID] == nil {
+				keys = append(keys, v.Encrypted.KeyID)
 			}
-			byKey[v.Sealed.KeyID] = append(byKey[v.Sealed.KeyID], k)
+			byKey[v.Encrypted.KeyID] = append(byKey[v.Encrypted.KeyID], k)
 		}
 	}
 	for _, id := range keys {
 		for rest := byKey[id]; len(rest) > 0; {
 			req := &hizov1.ReencryptRequest{Vault: pipeline.Vault, Name: pipeline.Name}
-			for size := 0; len(req.Items) < min(len(rest), resealItems); {
+			for size := 0; len(req.Items) < min(len(rest), reencryptItems); {
 				k := rest[len(req.Items)]
-				if size += len(k.text); size > resealBytes && len(req.Items) > 0 {
+				if size += len(k.text); size > reencryptBytes && len(req.Items) > 0 {
 					break
 				}
 				req.Items = append(req.Items, &hizov1.ReencryptRequest_Item{Variable: k.variable, Encrypted: k.text})
@@ -149,7 +150,7 @@ func resealAll(
 				return nil, fmt.Errorf("the cluster returned %d encrypted variables for %d: check that the server has the same version as this program", len(response.GetItems()), len(req.GetItems()))
 			}
 			for i, item := range response.GetItems() {
-				if _, err := sealedvalue.Parse(item.GetEncrypted()); err != nil {
+				if _, err := encryptedvar.Parse(item.GetEncrypted()); err != nil {
 					return nil, errors.New("the cluster returned a malformed encrypted variable: check that the server has the same version as this program")
 				}
 				results[rest[i]] = item
@@ -162,7 +163,7 @@ func resealAll(
 
 // write replaces the file, unless it has changed since it was read.
 func (f *configFile) write(text []byte) error {
-	now, err := cli.ReadFile(f.path, sealedfile.MaxFile)
+	now, err := cli.ReadFile(f.path, varfile.MaxFile)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ type Cmd struct {
 	List   listCmd   `cmd:"" help:"List who has which role."`
 }
 
-// Help describes a role argument. The help texts refer to it as ${role}.
+// Help is the help text for a role argument. The `help` struct tags refer to it as ${role}.
 const Help = "SecurityEngineer, Auditor, Operator or PipelineOwner."
 
 // roleOf holds the role and user arguments of a command.

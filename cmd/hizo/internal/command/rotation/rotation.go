@@ -80,7 +80,8 @@ func showRotation(s *cli.Session, r *hizov1.Rotation, err error) error {
 	return s.ShowResult(r, err, rotationTable(r))
 }
 
-// formatDuration formats seconds without trailing zero units: 24h for a day.
+// formatDuration formats a number of seconds as a duration without trailing zero units, such as 24h
+// instead of 24h0m0s.
 func formatDuration(seconds int64) string {
 	text := cli.FormatSeconds(seconds)
 	if strings.HasSuffix(text, "m0s") {

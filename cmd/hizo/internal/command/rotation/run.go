@@ -23,7 +23,7 @@ type runCmd struct {
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if !c.Wait && !c.Finished {
-		// the error is ignored here, because rotations.Start reports it
+		// Ignore the error here, because rotations.Start below reports it.
 		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
 		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
 		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{
@@ -35,7 +35,9 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
 	defer stop()
 	before, err, _ := next()
-	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) { // continue after a denial, so that the denied rotation attempt is audited
+	// If permission was denied, continue anyway. Start then fails too, and the cluster records the
+	// denied rotation in the audit log.
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return err
 	}
 	asked, failed := rotations.Start(s, cl, c.Secret, c.Reset, before.GetRotation())
@@ -92,7 +94,8 @@ func (c *runCmd) wait(
 	}
 }
 
-// outcome returns an error if a completed attempt did not make a new value current.
+// outcome returns an error unless the given rotation attempt succeeded. The attempt must no longer
+// be running.
 func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) error {
 	for _, a := range h.GetAttempts() {
 		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {

@@ -20,7 +20,8 @@ func (c *testCmd) Run(s *cli.Session, cl *client.Client) error {
 	return &cli.RotationFailedError{Text: fmt.Sprintf("the next rotation of %s would fail", c.Secret)}
 }
 
-// dryRun tests a rotation that has just been stored, and prints any problems on standard error.
+// dryRun tests a rotation whose settings have just been saved, and prints any problems on standard
+// error.
 func (c rotationOf) dryRun(s *cli.Session, cl *client.Client) error {
 	found, err := cl.Rotations().DryRun(s.Ctx, c.request())
 	if err != nil && s.Ctx.Err() != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// idTokenFile is one --id-token. The token is delivered in a file, because an environment variable
-// cannot be refreshed.
+// idTokenFile is the parsed value of one --id-token flag. The ID token is delivered in a file,
+// because an environment variable cannot be refreshed while the command runs.
 type idTokenFile struct{ variable, audience string }
 
 // idTokenFiles parses the --id-token flags. The vars argument holds the command's other variables.
@@ -41,7 +41,8 @@ func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
 // keepIDTokens writes the job's ID tokens to dir and renews them until the returned function is
 // called. The caller must call that function even after an error.
 func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ error) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx)) // a job may need tokens while it shuts down
+	// keep renewing after a signal, because the job may need tokens while it shuts down
+	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx))
 	var renewing sync.WaitGroup
 	stop = func() { cancel(); renewing.Wait() }
 	for _, f := range j.idTokens {

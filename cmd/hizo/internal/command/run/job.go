@@ -33,7 +33,8 @@ func (j *runJob) hasFiles() bool {
 	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
-// warnOfReferences warns about references that reach the command unresolved.
+// warnOfReferences warns about secret references (hizo://…) that the command would receive as
+// literal text instead of as values.
 func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
 	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
 		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool {
@@ -49,7 +50,8 @@ func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args
 	}
 }
 
-// Live implements supervise.Job.
+// Live implements supervise.Job. It reports whether the variable's value is delivered in a file,
+// and so can change while the command runs.
 func (j *runJob) Live(name string) bool {
 	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
 }
@@ -62,7 +64,7 @@ func (j *runJob) Update(set *values.Set) error {
 		}
 		value, ok := set.Get(v.name)
 		if !ok {
-			return fmt.Errorf("there is no value for %s", v.name)
+			return fmt.Errorf("no value for %s", v.name)
 		}
 		if err := j.dir.Write(v.name, value.Bytes.Reveal(), j.mode); err != nil {
 			return fmt.Errorf("%s: %w", v.name, err)
@@ -93,7 +95,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	}
 	for _, v := range set.Values {
 		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
-			continue // a plain value from a file overrides the pipeline variable of the same name
+			continue // a literal value from an env file overrides the pipeline variable of the same name
 		}
 		if err := j.add(&cmd, v); err != nil {
 			for _, f := range cmd.Files {
@@ -145,8 +147,8 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 	return values.Resolved(name, value)
 }
 
-// maskSet collects the values to hide in the output: the current ones and all earlier ones, which
-// the command may still print.
+// maskSet collects the secret values to hide in the command's output. It keeps earlier values as
+// well as the current values, because the command may still print them.
 type maskSet struct {
 	note   func(format string, args ...any)
 	values [][]byte

@@ -25,7 +25,7 @@ import (
 type Cmd struct {
 	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a text with references in braces."`
 	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and encrypted variables are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
-	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A user needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
+	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A user needs \"hizo pipeline allow\" for it. A workload can omit the name, and gets its pipeline by default without --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Set no variables of the workload's pipeline."`
 	Pristine      bool         `group:"variables" help:"Pass no variables of this environment to the command, only those set here."`
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
@@ -52,14 +52,15 @@ type Cmd struct {
 	Command []string `arg:"" passthrough:"partial" name:"command" help:"The command and its arguments, after --."`
 }
 
-// Run performs all local validation before it uses a one-time credential or starts anything.
+// Run runs the command. It completes all local validation first, so that a usage error does not
+// waste a one-time credential.
 func (c *Cmd) Run(s *cli.Session) error {
 	argv := c.Command
 	if len(argv) > 0 && argv[0] == "--" {
 		argv = argv[1:]
 	}
 	if len(argv) == 0 {
-		return errors.New("there is no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
+		return errors.New("no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
 	}
 	s.Pipeline = c.Pipeline.name
 	job, err := c.newJob(argv)
@@ -81,14 +82,16 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if c.Untrusted && exposed != nil {
 		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)
 	}
-	c.RefuseCopies = c.Untrusted
+	c.RejectCopies = c.Untrusted
 	launch.SweepFiles(s, c.SecretDir)
 	source, err := c.newSource(s, job.wants)
 	if err != nil {
 		return err
 	}
 	var status child.Status
-	defer func() { status.Raise() }() // deferred first, so that the signal is raised after the consumer is unregistered
+	// Raise can terminate this process with the signal that killed the child. It is deferred first,
+	// so that it runs after all other cleanup.
+	defer func() { status.Raise() }()
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
@@ -153,8 +156,8 @@ func (c *Cmd) supervise(
 		<-c.KeepAlive(ctx, s, s.Note)
 	}
 	if job.wants.Consumer {
-		// Register as a consumer before the command gets the values, so that a rotation waits for
-		// it from the start.
+		// Tell the cluster which secret versions this run uses before the command gets them. A
+		// rotation then waits for this run from the start.
 		var err error
 		if cfg.First, err = source.Hold(ctx, set); err != nil {
 			return child.Status{}, err
@@ -165,7 +168,9 @@ func (c *Cmd) supervise(
 		cfg.Updates = values.Follow(ctx, source, false, s.Note)
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
-	// other --watch reactions may need to send SIGHUP or SIGINT
+	// If this process started with SIGHUP or SIGINT ignored, as under nohup, let the command
+	// inherit that. The exception is --watch with an --on-change reaction, which may need to send
+	// these signals.
 	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep
 	defer cfg.Supervisor.Close()
 	return supervise.Run(ctx, cfg)
@@ -205,7 +210,8 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	job.wants.Consumer = c.Hold || c.Watch
 	job.wants.Execution = c.Execution
 	if job.wants.Execution == "" {
-		job.wants.Execution = filepath.Base(argv[0]) // only the program name, because the arguments may be secrets
+		// name the run in the audit log by its program only, because arguments may be secrets
+		job.wants.Execution = filepath.Base(argv[0])
 	}
 	for _, v := range vars {
 		if v.want != nil {

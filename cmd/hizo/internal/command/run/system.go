@@ -30,7 +30,9 @@ func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 		if v.as == asVariable {
 			continue
 		}
-		job.vars[i].as = asFile // only Linux supports anonymous in-memory files
+		// Use a named file even for --secret-fd, because anonymous in-memory files exist only on
+		// Linux.
+		job.vars[i].as = asFile
 		if other, ok := files[strings.ToUpper(v.name)]; ok {
 			return fmt.Errorf("%s and %s would be the same file on this system: rename one of them", other, v.name)
 		}
@@ -43,8 +45,8 @@ func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 }
 
 // checkWindowsNames rejects variable names that collide or are reserved on Windows, where names are
-// case-insensitive. The cluster does not know where a pipeline runs, so the fetched variables are
-// checked too.
+// case-insensitive. It also checks the variables fetched from the cluster, because the cluster does
+// not apply these Windows rules.
 func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 	if !cli.OnWindows {
 		return nil
@@ -64,7 +66,9 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		}
 		spelled[upper] = n
 		if name.ReservedVariable(n) || c.AllowReserved {
-			continue // a name that is reserved on all systems can get here only if it was explicitly allowed
+			// Names that are reserved on every OS were validated earlier. If such a name gets this
+			// far, it was explicitly allowed.
+			continue
 		}
 		if name.ReservedVariable(upper) || slices.Contains([]string{
 			"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE",

@@ -20,13 +20,13 @@ type delivery int
 const (
 	asVariable   delivery = iota
 	asFile                // the variable holds the path of an in-memory file
-	asDescriptor          // the variable holds the path of an inherited descriptor of an anonymous file
+	asDescriptor          // the variable holds the /proc/self/fd path of an anonymous in-memory file
 )
 
 // variable is a variable of the command's environment.
 type variable struct {
 	name  string
-	plain string       // literal value, used if the want field is nil
+	plain string       // literal value; used only if `want` is nil
 	want  *values.Want // secret, lease or encrypted variable to fetch
 	as    delivery
 }
@@ -80,14 +80,14 @@ func errReserved(variable string) error {
 		variable)
 }
 
-// fromEnvironment finds encrypted variables in the environment, where a job's configuration puts
-// them. It ignores secret references, which are resolved only in the flags and files given to this
-// run.
+// fromEnvironment returns the encrypted variables that are set in the environment, for example by a
+// job's configuration. It ignores secret references in the environment. References are resolved
+// only if they come from this run's flags or env files.
 func fromEnvironment(environ []string) ([]variable, error) {
 	var out []variable
 	for _, entry := range environ {
 		key, text, _ := strings.Cut(entry, "=")
-		if !values.Sealed(text) || !dotenv.ValidName(key) {
+		if !values.IsEncrypted(text) || !dotenv.ValidName(key) {
 			continue
 		}
 		want, err := values.ParseWant(key, text)
@@ -125,7 +125,8 @@ func fromFile(path string) ([]variable, error) {
 
 func fromFlag(flag string) (variable, error) {
 	if name.IsAllFields(flag) {
-		_, err := name.ParseReference(flag) // the parser's error explains where a wildcard is allowed
+		// called only for its error, which explains where a wildcard is allowed
+		_, err := name.ParseReference(flag)
 		return variable{}, err
 	}
 	key, text, ok := strings.Cut(flag, "=")

@@ -63,7 +63,9 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// consumerState classifies a consumer. A rotation waits only for consumers in the state "old".
+// consumerState returns the state of a consumer, which is a process that has registered its use of
+// a secret. A rotation waits only for consumers in the state "old", which still use an earlier
+// version.
 func consumerState(k *hizov1.ListConsumersResponse_Consumer) string {
 	switch {
 	case k.GetStale():

@@ -94,8 +94,8 @@ func (c *diffCmd) refs(s *cli.Session, cl *client.Client) (refs []*hizov1.Fields
 	return refs, err
 }
 
-// describeDifference describes in one word how a field differs. The history argument is true when
-// two versions of the same secret are compared.
+// describeDifference describes in one word how a field differs between the compared versions. The
+// `history` argument is true when two versions of the same secret are compared.
 func describeDifference(groups []uint32, compared, history bool) string {
 	switch {
 	case history && groups[0] == 0:

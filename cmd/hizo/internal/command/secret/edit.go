@@ -76,7 +76,8 @@ func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secre
 		return none, err
 	}
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
-	if isVim(editor) { // by default Vim saves registers and undo history in the home directory
+	// Keep Vim from saving secrets in the home directory as part of its registers and undo history.
+	if isVim(editor) {
 		editor += " -n -i NONE -c 'set noundofile nobackup nowritebackup'"
 	}
 	for {
@@ -111,7 +112,7 @@ func isVim(command string) bool {
 // prompt asks for changes interactively and stores them as a single new version.
 func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
 	if !s.Interactive() {
-		return errors.New("there is no terminal to type the changes in: use `hizo secret set`")
+		return errors.New("cannot edit without a terminal: use `hizo secret set`")
 	}
 	names, version, err := fieldNames(s, cl, c.Secret, 0)
 	if err != nil {

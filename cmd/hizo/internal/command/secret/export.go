@@ -59,7 +59,7 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if len(secrets) == 0 {
-		return errors.New("there is no secret here that you can reveal: `hizo secret list` shows what a vault holds")
+		return errors.New("no secrets found that you can reveal: `hizo secret list` shows what a vault holds")
 	}
 	text, err := c.text(s.Flags.Format, secrets)
 	if err != nil {

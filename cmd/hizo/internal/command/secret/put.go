@@ -37,8 +37,10 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := s.Confirm(question, false); err != nil {
 			return err
 		}
-		// The user's confirmation applies only to the version that the error names. If the error
-		// names no version, Cas is 0 and the put is rejected.
+		// The user has confirmed that fields of the current version may be dropped. Retry with
+		// check-and-set (Cas) on that version, so that the put fails if the secret has changed in
+		// the meantime. The version number comes from the error. If it is missing, Cas is 0 and the
+		// put fails.
 		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
 		req.RejectDroppedFields, req.Cas = false, new(uint32(current))
 		put, err = cl.Secrets().Put(s.Ctx, req)
@@ -59,8 +61,8 @@ func wipeFields(fields map[string][]byte) {
 	}
 }
 
-// readFields reads the values of FIELD, FIELD=-, FIELD=@FILE and FIELD=VALUE. It validates all
-// names first, so that a typo does not make the user enter a value twice.
+// readFields reads the values for arguments of the form FIELD, FIELD=-, FIELD=@FILE or FIELD=VALUE.
+// It validates all field names first, so that a typo does not make the user enter a value twice.
 func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 	fields := make(map[string][]byte, len(args))
 	stdin := ""
@@ -100,7 +102,7 @@ func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error
 	switch {
 	case !given:
 		if !s.Interactive() {
-			return nil, fmt.Errorf("field %s: there is no terminal to type the value in: write %s=- to read standard input, or %s=@FILE", field, field, field)
+			return nil, fmt.Errorf("field %s: cannot prompt for the value without a terminal: write %s=- to read standard input, or %s=@FILE", field, field, field)
 		}
 		value, err := s.Ask("Value of " + field)
 		if err == nil && len(value) == 0 {

@@ -235,8 +235,8 @@ func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowValue(map[string]any{"version": version, "fields": names}, t)
 }
 
-// fieldNames returns the sorted field names and the number of a secret version. Version 0 selects
-// the current version.
+// fieldNames returns the sorted field names of a secret version, and that version's number. Version
+// 0 selects the current version.
 func fieldNames(
 	s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32,
 ) (names []string, found uint32, err error) {

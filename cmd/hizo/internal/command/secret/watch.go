@@ -50,7 +50,8 @@ func (c *watchCmd) Run(s *cli.Session, cl *client.Client) error {
 				return err
 			}
 		}
-		if c.Cursor != "" { // save the cursor after printing, so that a crash repeats the change instead of losing it
+		// save the watch position only after printing, so that no change is lost in a crash
+		if c.Cursor != "" {
 			if err := atomicfile.Write(c.Cursor, []byte(change.Cursor+"\n")); err != nil {
 				return err
 			}

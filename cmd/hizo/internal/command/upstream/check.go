@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// checkTimeout is the timeout for checking an upstream's server.
+// checkTimeout is the timeout for the test login to an upstream server.
 const checkTimeout = 30 * time.Second
 
 type checkCmd struct{ upstreamOf }

@@ -21,8 +21,9 @@ type disableCmd struct {
 
 const revokeAll = "all"
 
-// Run disables a user. It lists the grants that the user created before it changes anything. It
-// revokes grants only after disabling the user, who could otherwise create new grants.
+// Run disables a user. It first lists the grants that the user created, such as secret IDs and
+// certificates, and determines which to revoke. It revokes them only after disabling the user, who
+// could otherwise create new grants.
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	grants, err := c.grants(s, cl)
 	if err != nil {
@@ -39,8 +40,8 @@ func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	return errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end), c.showRemaining(s, cl))
 }
 
-// showRemaining lists the grants that remain. This list is final, because the disabled user cannot
-// create more.
+// showRemaining lists the grants that the disabled user created and that are still valid. The list
+// is final, because a disabled user cannot create more.
 func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{User: c.Name})
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonUnauthenticated {
@@ -57,9 +58,10 @@ func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
 	return c.showItemsToReview(s, cl)
 }
 
-// showItemsToReview lists the roles and rotations that the user set up. Each could be a backdoor,
-// such as a second account or a server of the user's that receives secret values. The --revoke flag
-// leaves them alone, because revoking them would lock out colleagues and stop rotations.
+// showItemsToReview lists the roles that the user granted and the rotations that the user
+// configured. Each could be a backdoor: a role could belong to the user's second account, and a
+// rotation could send secret values to the user's own server. The --revoke flag does not remove
+// them, because that would lock out colleagues and stop rotations.
 func (c *disableCmd) showItemsToReview(s *cli.Session, cl *client.Client) error {
 	person := "user/" + c.Name
 	roles, errRoles := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
@@ -141,7 +143,7 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 	all := len(names) == 1 && names[0] == revokeAll
 	var failed []error
 	for {
-		if all { // list again, because the user may have created a grant just before being disabled
+		if all { // list the grants again, because the user may have created one just before being disabled
 			grants, err := c.grants(s, cl)
 			if err != nil {
 				return fmt.Errorf("%s is disabled, and no grant was revoked: run the command again: %w", c.Name, err)
@@ -160,13 +162,15 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 			}
 			s.Note("revoked %s", n)
 		}
-		if !all || len(failed) == len(names) { // repeat only when revoking all grants, and only while that makes progress
+		// repeat only for `--revoke all`, and stop when a pass revokes nothing
+		if !all || len(failed) == len(names) {
 			return errors.Join(failed...)
 		}
 	}
 }
 
-// shortGrant abbreviates the hash in a credential's name.
+// shortGrant returns a grant's name for display. If the name contains a credential's hash, the hash
+// is shortened.
 func shortGrant(g *hizov1.Grant) string {
 	const digits = 12
 	kind, hash, _ := strings.Cut(g.GetName(), "/")

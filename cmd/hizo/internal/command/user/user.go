@@ -82,8 +82,8 @@ func (c *passwordCmd) Run(s *cli.Session, cl *client.Client) error {
 	return identities.Show(s, resp, err)
 }
 
-// passwords reads the new password. If callers change their own password, it reads the current
-// password first.
+// passwords reads the new password. If the user is changing their own password, it reads the
+// current password first.
 func (c *passwordCmd) passwords(s *cli.Session, own bool) (current, password []byte, err error) {
 	if own && c.PasswordStdin {
 		both, err := s.ReadStdinSecret("The current password, and the new one")

@@ -1,4 +1,4 @@
-// Package sealedfile replaces encrypted variables in configuration files. All other bytes of a file
+// Package varfile replaces encrypted variables in configuration files. All other bytes of a file
 // stay as they are: comments, order, quotes and line ends.
 //
 // Each ciphertext belongs to a variable, whose name precedes it in one of these forms:
@@ -7,7 +7,7 @@
 //	YAML, JSON    NAME: hizo:v1:…                  the innermost key, in a list as well
 //	              name: NAME, value: hizo:v1:…     in one mapping, as Kubernetes has it
 //	              - NAME=hizo:v1:…                 in a list, as Compose has it
-package sealedfile
+package varfile
 
 import (
 	"errors"
@@ -16,8 +16,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // MaxFile is the maximum size of a file, in bytes.
@@ -35,9 +35,9 @@ const (
 
 // Value is an encrypted variable in a file.
 type Value struct {
-	Name   string
-	Sealed *sealedvalue.Sealed
-	Line   int
+	Name      string
+	Encrypted *encryptedvar.Variable
+	Line      int
 
 	start int // byte offset of the ciphertext in the file
 }
@@ -92,15 +92,15 @@ func Find(format Format, text []byte) ([]Value, error) {
 	return f.found, nil
 }
 
-// Replace returns text with each of the values that Find returned replaced by the corresponding
-// element of texts.
+// Replace returns a copy of text in which the ciphertext of values[i] is replaced by texts[i]. The
+// values must be the result of Find for the same text.
 func Replace(text []byte, values []Value, texts []string) []byte {
 	var out []byte
 	at := 0
 	for i, v := range values {
 		out = append(out, text[at:v.start]...)
 		out = append(out, texts[i]...)
-		at = v.start + len(v.Sealed.Text())
+		at = v.start + len(v.Encrypted.Text())
 	}
 	return append(out, text[at:]...)
 }
@@ -122,13 +122,13 @@ type entry struct {
 // add adds an entry to the found values if it is an encrypted variable.
 func (f *finder) add(e entry) error {
 	value, variable := e.value, e.key
-	if n, rest, ok := strings.Cut(value, "="); ok && sealedvalue.Is(rest) {
+	if n, rest, ok := strings.Cut(value, "="); ok && encryptedvar.Is(rest) {
 		variable, value = n, rest
 	}
-	if !sealedvalue.Is(value) {
+	if !encryptedvar.Is(value) {
 		return nil
 	}
-	sealed, err := sealedvalue.Parse(value)
+	encrypted, err := encryptedvar.Parse(value)
 	if err != nil {
 		return &Error{Line: e.line, Reason: err.Error()}
 	}
@@ -154,16 +154,17 @@ func (f *finder) add(e entry) error {
 	}
 	start := e.start + i
 	for _, v := range f.found {
-		if v.start == start { // the same value occurs twice on one line
+		// this copy of the ciphertext was already found, so look for the next copy on the line
+		if v.start == start {
 			return f.add(entry{key: e.key, value: e.value, line: e.line, start: start + len(value), end: end})
 		}
 	}
-	f.found = append(f.found, Value{Name: variable, Sealed: sealed, Line: e.line, start: start})
+	f.found = append(f.found, Value{Name: variable, Encrypted: encrypted, Line: e.line, start: start})
 	return nil
 }
 
-// group adds the entries of one mapping. In "name: NAME, value: VALUE" the name comes from another
-// entry.
+// group adds the entries of one mapping. In the Kubernetes form "name: NAME, value: VALUE", it
+// takes the variable's name from the "name" entry.
 func (f *finder) group(entries []entry) error {
 	called := ""
 	for _, e := range entries {

@@ -1,4 +1,5 @@
-package agent
+// Package template renders the files that `hizo agent` writes.
+package template
 
 import (
 	"bytes"
@@ -6,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"text/template"
@@ -24,16 +24,16 @@ import (
 //	url, libpq                         quote a value for a part of a URL, or for a PostgreSQL connection string
 //	pgpass HOST PORT DB USER PASSWORD  a line of a .pgpass file; with one argument, one field
 //
-// The argument of the secret and variable functions must be a constant, so that the agent knows in
-// advance which values to fetch.
+// The argument of the `secret` and `variable` functions must be a constant, so that the agent knows
+// in advance which values to fetch.
 type Template struct {
 	References []string
 	Variables  []string
 	parsed     *template.Template
 }
 
-// ParseTemplate reads a template and finds the references and variables that it uses.
-func ParseTemplate(file, text string) (*Template, error) {
+// Parse reads a template and finds the references and variables that it uses.
+func Parse(file, text string) (*Template, error) {
 	none := func(string) (string, error) { return "", errors.New("not rendered") }
 	parsed, err := template.New(file).Option("missingkey=error").Funcs(functions(none, none)).Parse(text)
 	if err != nil {
@@ -82,7 +82,8 @@ func quoted(quoting string) func(string) (string, error) {
 	}
 }
 
-// walk finds all calls of the secret and variable functions in a subtree of the template.
+// walk finds all calls of the template functions `secret` and `variable` in a subtree of the
+// template.
 func (t *Template) walk(node parse.Node) error {
 	switch n := node.(type) {
 	case *parse.ListNode:
@@ -181,9 +182,9 @@ func (t *Template) Render(set *values.Set) ([]byte, error) {
 	if err := again.Funcs(functions(get, get)).Execute(&out, nil); err != nil {
 		clear(out.Bytes())
 		if missing != "" {
-			return nil, fmt.Errorf("the template uses %s, for which there is no value", missing)
+			return nil, fmt.Errorf("the template uses %s, which has no value", missing)
 		}
-		// the original error could contain a secret value
+		// Do not wrap the original error, which could contain a secret value.
 		return nil, errors.New("the template can't be rendered with these values")
 	}
 	return out.Bytes(), nil
@@ -193,5 +194,3 @@ func (t *Template) Render(set *values.Set) ([]byte, error) {
 func (t *Template) Uses(variable string) bool {
 	return slices.Contains(t.References, variable) || slices.Contains(t.Variables, variable)
 }
-
-func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }

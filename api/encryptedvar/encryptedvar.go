@@ -1,20 +1,21 @@
-// Package sealedvalue encrypts and decrypts encrypted variables: environment variables whose
-// ciphertext is stored in a job's configuration. Anyone with the pipeline's public key can create
-// one offline, and only the cluster can decrypt it. docs/seal-format.md describes the format.
+// Package encryptedvar encrypts and decrypts environment variables whose ciphertext is stored in a
+// job's configuration. Each pipeline (job definition) has a key pair. Anyone with the public key
+// can encrypt a variable offline, and only the cluster can decrypt it.
+// docs/encrypted-variable-format.md describes the format.
 //
 //	text  = "hizo:v1:" base64url(raw), without padding
-//	raw   = key id(16) seal id(16) expires(8, Unix seconds) hybrid message
-//	info  = tuple(domain, cluster, vault, pipeline, variable, key id, seal id, expires)
+//	raw   = key id(16) value id(16) expires(8, Unix seconds) hybrid message
+//	info  = tuple(domain, cluster, vault, pipeline, variable, key id, value id, expires)
 //	plain = info uint32(len(value)) value zeros, up to the next padded size
 //
 // The HPKE info string identifies the variable. HPKE binds the ciphertext to that string, and the
 // plaintext repeats it. A copied ciphertext therefore decrypts only as the variable that it was
-// created for. The encoded text contains no names: the cluster takes the pipeline from the caller,
-// and the variable from the request.
+// created for. The encoded text contains no names. The cluster rebuilds the info string from the
+// pipeline that the caller runs and the variable name in the request.
 //
 // An encrypted variable does not prove who created it, because HPKE's base mode does not
 // authenticate the sender.
-package sealedvalue
+package encryptedvar
 
 import (
 	"bytes"
@@ -37,11 +38,11 @@ import (
 // Prefix starts the text of every encrypted variable of this format.
 const Prefix = "hizo:v1:"
 
-// Sizes and bounds.
+// Sizes and size limits, in bytes.
 const (
 	KeyIDSize = 16
 	IDSize    = 16
-	MaxValue  = 64 << 10 // maximum value size in bytes: half of Linux's limit for one variable
+	MaxValue  = 64 << 10 // half of Linux's size limit for one environment variable
 
 	headSize = KeyIDSize + IDSize + 8
 	infoSize = 8*4 + len(domain) + 16 + name.MaxVault + name.MaxPipeline + name.MaxVariable + headSize
@@ -78,9 +79,9 @@ type Target struct {
 	Variable string
 }
 
-// Sealed is an encrypted variable. Its key ID, ID and expiry are not encrypted, and are
-// authenticated only once Open has succeeded.
-type Sealed struct {
+// Variable is an encrypted variable. The KeyID, ID and Expires fields are stored in plaintext, and
+// can be trusted only after Open has succeeded.
+type Variable struct {
 	KeyID   [KeyIDSize]byte
 	ID      [IDSize]byte // random identifier
 	Expires int64        // expiry in Unix seconds
@@ -89,8 +90,8 @@ type Sealed struct {
 	message []byte
 }
 
-// Is reports whether text starts with Prefix; it may still be invalid. Env files mix encrypted and
-// plain values.
+// Is reports whether text looks like an encrypted variable rather than a plain value. It checks
+// only for Prefix, so Parse may still fail.
 func Is(text string) bool { return strings.HasPrefix(text, Prefix) }
 
 // KeyID returns the ID of a public key: the first 16 bytes of its SHA-256.
@@ -100,8 +101,8 @@ func KeyID(public []byte) [KeyIDSize]byte {
 }
 
 // Parse parses the text of an encrypted variable, or returns ErrFormat. It accepts only the
-// canonical encoding, so the digest of the text identifies the ciphertext.
-func Parse(text string) (*Sealed, error) {
+// canonical encoding, so that each ciphertext has exactly one text and one Digest.
+func Parse(text string) (*Variable, error) {
 	digits, ok := strings.CutPrefix(text, Prefix)
 	if !ok || len(text) > MaxText {
 		return nil, ErrFormat
@@ -110,7 +111,7 @@ func Parse(text string) (*Sealed, error) {
 	if err != nil || len(raw) < minRaw || len(raw) > maxRaw || base64.RawURLEncoding.EncodeToString(raw) != digits {
 		return nil, ErrFormat
 	}
-	s := &Sealed{text: text, message: raw[headSize:]}
+	s := &Variable{text: text, message: raw[headSize:]}
 	copy(s.KeyID[:], raw)
 	copy(s.ID[:], raw[KeyIDSize:])
 	expires := binary.BigEndian.Uint64(raw[KeyIDSize+IDSize:])
@@ -122,18 +123,18 @@ func Parse(text string) (*Sealed, error) {
 }
 
 // Text returns the encoded form, as it appears in a configuration.
-func (s *Sealed) Text() string { return s.text }
+func (s *Variable) Text() string { return s.text }
 
 // Digest is the SHA-256 of the text.
-func (s *Sealed) Digest() [sha256.Size]byte { return sha256.Sum256([]byte(s.text)) }
+func (s *Variable) Digest() [sha256.Size]byte { return sha256.Sum256([]byte(s.text)) }
 
-func (s *Sealed) head() []byte {
+func (s *Variable) head() []byte {
 	b := append(make([]byte, 0, maxRaw/16), s.KeyID[:]...)
 	b = append(b, s.ID[:]...)
 	return binary.BigEndian.AppendUint64(b, uint64(s.Expires))
 }
 
-func (s *Sealed) info(p Target) []byte {
+func (s *Variable) info(p Target) []byte {
 	b := aad.AppendString(make([]byte, 0, infoSize), domain)
 	b = aad.AppendBytes(b, p.Cluster[:])
 	b = aad.AppendString(b, p.Vault)
@@ -144,16 +145,16 @@ func (s *Sealed) info(p Target) []byte {
 	return aad.AppendUint64(b, uint64(s.Expires))
 }
 
-// New encrypts value for a variable, with the public key of its pipeline. expires is in Unix
-// seconds; validate it with CheckExpiry first.
-func New(public []byte, p Target, expires int64, value secret.Bytes) (*Sealed, error) {
+// New encrypts value for the target variable, with the public key of the variable's pipeline. The
+// expires argument is in Unix seconds, and the caller must validate it with CheckExpiry first.
+func New(public []byte, p Target, expires int64, value secret.Bytes) (*Variable, error) {
 	if err := p.check(); err != nil {
 		return nil, err
 	}
 	if value.Len() > MaxValue {
 		return nil, ErrTooLarge
 	}
-	s := &Sealed{KeyID: KeyID(public), Expires: expires}
+	s := &Variable{KeyID: KeyID(public), Expires: expires}
 	rand.Read(s.ID[:])
 	info := s.info(p)
 	plain := pad(info, value)
@@ -185,9 +186,10 @@ func CheckExpiry(now time.Time, expires int64) error {
 	return nil
 }
 
-// Open decrypts s for a variable, with the key that s.KeyID names, or returns ErrOpen. The caller
-// must check that the key is still valid, and that s has not expired or been revoked.
-func (s *Sealed) Open(key *hybrid.Key, p Target) (secret.Bytes, error) {
+// Open decrypts s as the target variable p, or returns ErrOpen. The key must be the private key
+// that s.KeyID identifies. The caller must check that the key is still valid, and that s has not
+// expired or been revoked.
+func (s *Variable) Open(key *hybrid.Key, p Target) (secret.Bytes, error) {
 	if KeyID(key.Public()) != s.KeyID {
 		return secret.Bytes{}, ErrOpen
 	}

@@ -1,4 +1,4 @@
-package sealedvalue
+package encryptedvar
 
 import (
 	"encoding/binary"

@@ -1,4 +1,4 @@
-package sealedfile
+package varfile
 
 import (
 	"encoding/json"
@@ -42,7 +42,7 @@ func (f *finder) json() error {
 			if e, ok := errors.AsType[*Error](err); ok {
 				return e
 			}
-			// the library's own error may quote the file
+			// Do not wrap the JSON library's error, which may quote secrets from the file.
 			return &Error{Line: f.lineAt(int(d.InputOffset())), Reason: "the file is not valid JSON"}
 		}
 	}
@@ -52,8 +52,9 @@ func (f *finder) lineAt(offset int) int {
 	return 1 + strings.Count(f.text[:min(offset, len(f.text))], "\n")
 }
 
-// jsonValue reads one JSON value. If the value is a string, it is returned as an entry, because
-// only the caller knows the enclosing object.
+// jsonValue reads one JSON value. If the value is a string, jsonValue returns it as an entry, and
+// the caller adds it to the results. Only the caller can do that, because the variable's name may
+// be in another member of the enclosing object.
 func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 	before := int(d.InputOffset())
 	token, err := d.Token()
@@ -97,7 +98,8 @@ func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 func (f *finder) yaml() error {
 	file, err := parser.ParseBytes([]byte(f.text), 0)
 	if err != nil {
-		return &Error{Line: 1, Reason: "the file is not valid YAML"} // the library's own error quotes the file
+		// the YAML library's error could quote secrets from the file
+		return &Error{Line: 1, Reason: "the file is not valid YAML"}
 	}
 	for _, doc := range file.Docs {
 		e, err := f.yamlNode(doc.Body, "")
@@ -153,8 +155,8 @@ func (f *finder) yamlNode(node ast.Node, key string) (*entry, error) {
 	case *ast.StringNode:
 		return f.yamlText(n.Value, n.GetToken().Position.Line, key), nil
 	case *ast.LiteralNode:
-		// The text of a block scalar begins on the line after its indicator. An encrypted variable
-		// is always a single line.
+		// The text of a YAML block scalar begins on the line after the | or > indicator. An
+		// encrypted variable is always a single line, so only that line needs to be searched.
 		return f.yamlText(strings.TrimRight(n.Value.Value, "\n"), n.GetToken().Position.Line+1, key), nil
 	}
 	return nil, f.group(entries)

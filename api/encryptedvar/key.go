@@ -1,4 +1,4 @@
-package sealedvalue
+package encryptedvar
 
 import (
 	"bytes"
@@ -18,15 +18,15 @@ import (
 )
 
 // Key is the public key of a pipeline, as `hizo pipeline key` prints it: a PEM block with headers,
-// signed by the cluster's CA. Because of the signature, the file may come from anywhere, such as a
-// repository.
+// signed by the cluster's CA. The signature makes it safe to get the file from an untrusted place,
+// such as a repository.
 type Key struct {
 	Cluster   [16]byte
 	Vault     string
 	Pipeline  string
 	Created   time.Time // creation time, in whole seconds
 	Public    []byte
-	Signature []byte // ASN.1 ECDSA P-256 signature over the SHA-256 of Statement
+	Signature []byte // the CA's signature over the SHA-256 of Statement() (ECDSA P-256, ASN.1)
 }
 
 const (
@@ -119,7 +119,7 @@ func ParseKey(file []byte) (*Key, error) {
 	return k, nil
 }
 
-// Verify checks that one of the CA certificates in PEM has signed the key.
+// Verify checks that the key was signed by one of the given PEM-encoded CA certificates.
 func (k *Key) Verify(ca []byte) error {
 	sum := sha256.Sum256(k.Statement())
 	some := false

@@ -1,4 +1,4 @@
-package sealedvalue_test
+package encryptedvar_test
 
 import (
 	"bytes"
@@ -12,15 +12,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
 var update = flag.Bool("update", false, "write the golden files")
 
-var target = sealedvalue.Target{
+var target = encryptedvar.Target{
 	Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD",
 }
 
@@ -34,13 +34,13 @@ func keyOf(t testing.TB, seed byte) *hybrid.Key {
 	return k
 }
 
-func make1(t testing.TB, k *hybrid.Key, p sealedvalue.Target, value string) *sealedvalue.Sealed {
+func make1(t testing.TB, k *hybrid.Key, p encryptedvar.Target, value string) *encryptedvar.Variable {
 	t.Helper()
-	s, err := sealedvalue.New(k.Public(), p, 2_000_000_000, secret.New([]byte(value)))
+	s, err := encryptedvar.New(k.Public(), p, 2_000_000_000, secret.New([]byte(value)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	back, err := sealedvalue.Parse(s.Text())
+	back, err := encryptedvar.Parse(s.Text())
 	if err != nil || back.Text() != s.Text() || back.KeyID != s.KeyID || back.ID != s.ID || back.Expires != s.Expires ||
 		back.Digest() != s.Digest() {
 		t.Fatalf("%+v is read as %+v, %v", s, back, err)
@@ -55,21 +55,21 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 	if err != nil || string(value.Reveal()) != "hunter2" {
 		t.Fatalf("Open: %v", err)
 	}
-	for what, change := range map[string]func(*sealedvalue.Target){
-		"cluster":   func(p *sealedvalue.Target) { p.Cluster[15]++ },
-		"vault":     func(p *sealedvalue.Target) { p.Vault = "mm" },
-		"pipeline":  func(p *sealedvalue.Target) { p.Pipeline = "train2" },
-		"variable":  func(p *sealedvalue.Target) { p.Variable = "DB_PASSWORDS" },
-		"border":    func(p *sealedvalue.Target) { p.Vault, p.Pipeline = "mlt", "rain" },
-		"no target": func(p *sealedvalue.Target) { *p = sealedvalue.Target{} },
+	for what, change := range map[string]func(*encryptedvar.Target){
+		"cluster":   func(p *encryptedvar.Target) { p.Cluster[15]++ },
+		"vault":     func(p *encryptedvar.Target) { p.Vault = "mm" },
+		"pipeline":  func(p *encryptedvar.Target) { p.Pipeline = "train2" },
+		"variable":  func(p *encryptedvar.Target) { p.Variable = "DB_PASSWORDS" },
+		"border":    func(p *encryptedvar.Target) { p.Vault, p.Pipeline = "mlt", "rain" },
+		"no target": func(p *encryptedvar.Target) { *p = encryptedvar.Target{} },
 	} {
 		other := target
 		change(&other)
-		if _, err := s.Open(k, other); !errors.Is(err, sealedvalue.ErrOpen) {
+		if _, err := s.Open(k, other); !errors.Is(err, encryptedvar.ErrOpen) {
 			t.Errorf("another %s: %v", what, err)
 		}
 	}
-	if _, err := s.Open(keyOf(t, 2), target); !errors.Is(err, sealedvalue.ErrOpen) {
+	if _, err := s.Open(keyOf(t, 2), target); !errors.Is(err, encryptedvar.ErrOpen) {
 		t.Errorf("another key: %v", err)
 	}
 	twin := make1(t, k, target, "hunter2")
@@ -82,7 +82,7 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 func TestEveryBitCounts(t *testing.T) {
 	k := keyOf(t, 1)
 	s := make1(t, k, target, "hunter2")
-	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(s.Text(), sealedvalue.Prefix))
+	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(s.Text(), encryptedvar.Prefix))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,11 +90,11 @@ func TestEveryBitCounts(t *testing.T) {
 	for bit := 0; bit < len(raw)*8; bit += step {
 		flipped := bytes.Clone(raw)
 		flipped[bit/8] ^= 1 << (bit % 8)
-		bad, err := sealedvalue.Parse(sealedvalue.Prefix + base64.RawURLEncoding.EncodeToString(flipped))
+		bad, err := encryptedvar.Parse(encryptedvar.Prefix + base64.RawURLEncoding.EncodeToString(flipped))
 		if err != nil {
 			continue
 		}
-		if _, err := bad.Open(k, target); !errors.Is(err, sealedvalue.ErrOpen) {
+		if _, err := bad.Open(k, target); !errors.Is(err, encryptedvar.ErrOpen) {
 			t.Fatalf("with bit %d changed: %v", bit, err)
 		}
 	}
@@ -104,29 +104,29 @@ func TestEveryBitCounts(t *testing.T) {
 func TestOneSpelling(t *testing.T) {
 	at := target
 	text := make1(t, keyOf(t, 1), at, "hunter2").Text()
-	digits := strings.TrimPrefix(text, sealedvalue.Prefix)
+	digits := strings.TrimPrefix(text, encryptedvar.Prefix)
 	for len(digits)%4 == 0 { // complete base64 groups have no unused bits
 		at.Variable += "X"
 		text = make1(t, keyOf(t, 1), at, "hunter2").Text()
-		digits = strings.TrimPrefix(text, sealedvalue.Prefix)
+		digits = strings.TrimPrefix(text, encryptedvar.Prefix)
 	}
 	last := digits[len(digits)-1]
 	for what, bad := range map[string]string{
 		"empty":          "",
-		"prefix alone":   sealedvalue.Prefix,
-		"upper prefix":   strings.ToUpper(sealedvalue.Prefix) + digits,
+		"prefix alone":   encryptedvar.Prefix,
+		"upper prefix":   strings.ToUpper(encryptedvar.Prefix) + digits,
 		"version 2":      "hizo:v2:" + digits,
 		"space":          " " + text,
 		"newline":        text + "\n",
 		"newline inside": text[:100] + "\n" + text[100:],
 		"padding":        text + "==",
-		"standard set":   sealedvalue.Prefix + strings.NewReplacer("-", "+", "_", "/").Replace(digits) + "+",
-		"loose bits":     sealedvalue.Prefix + digits[:len(digits)-1] + string(next(last)),
+		"standard set":   encryptedvar.Prefix + strings.NewReplacer("-", "+", "_", "/").Replace(digits) + "+",
+		"loose bits":     encryptedvar.Prefix + digits[:len(digits)-1] + string(next(last)),
 		"half":           text[:len(text)/2],
 		"NUL":            text + "\x00",
-		"over-long":      text + strings.Repeat("A", sealedvalue.MaxText),
+		"over-long":      text + strings.Repeat("A", encryptedvar.MaxText),
 	} {
-		if _, err := sealedvalue.Parse(bad); !errors.Is(err, sealedvalue.ErrFormat) {
+		if _, err := encryptedvar.Parse(bad); !errors.Is(err, encryptedvar.ErrFormat) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -145,7 +145,7 @@ func TestLengthsAreHidden(t *testing.T) {
 	lengths := map[int]string{}
 	for _, c := range []struct{ from, to int }{
 		{0, 252}, {253, 508}, {509, 1020}, {1021, 2044}, {2045, 4092}, {4093, 8188}, {
-			sealedvalue.MaxValue - 3, sealedvalue.MaxValue,
+			encryptedvar.MaxValue - 3, encryptedvar.MaxValue,
 		},
 	} {
 		a, b := make1(t, k, target, strings.Repeat("x", c.from)), make1(t, k, target, strings.Repeat("x", c.to))
@@ -157,7 +157,7 @@ func TestLengthsAreHidden(t *testing.T) {
 		}
 		lengths[len(a.Text())] = fmt.Sprint(c.from)
 		for _, s := range []struct {
-			*sealedvalue.Sealed
+			*encryptedvar.Variable
 			n int
 		}{{a, c.from}, {b, c.to}} {
 			if value, err := s.Open(k, target); err != nil || value.Len() != s.n {
@@ -168,20 +168,20 @@ func TestLengthsAreHidden(t *testing.T) {
 	longest := target
 	longest.Vault, longest.Pipeline, longest.Variable = strings.Repeat("v", name.MaxVault), strings.Repeat("p",
 		name.MaxPipeline), strings.Repeat("V", name.MaxVariable)
-	if n := len(make1(t, k, longest, strings.Repeat("x", sealedvalue.MaxValue)).Text()); n != sealedvalue.MaxText {
-		t.Errorf("the longest text has %d bytes, the bound is %d", n, sealedvalue.MaxText)
+	if n := len(make1(t, k, longest, strings.Repeat("x", encryptedvar.MaxValue)).Text()); n != encryptedvar.MaxText {
+		t.Errorf("the longest text has %d bytes, the bound is %d", n, encryptedvar.MaxText)
 	}
-	if _, err := sealedvalue.New(k.Public(), target,
-		1, secret.New(make([]byte, sealedvalue.MaxValue+1))); !errors.Is(err, sealedvalue.ErrTooLarge) {
+	if _, err := encryptedvar.New(k.Public(), target,
+		1, secret.New(make([]byte, encryptedvar.MaxValue+1))); !errors.Is(err, encryptedvar.ErrTooLarge) {
 		t.Errorf("too large a value: %v", err)
 	}
-	if _, err := sealedvalue.New([]byte("no key"), target, 1, secret.New([]byte("x"))); !errors.Is(err,
+	if _, err := encryptedvar.New([]byte("no key"), target, 1, secret.New([]byte("x"))); !errors.Is(err,
 		hybrid.ErrPublicKey) {
 		t.Errorf("no key: %v", err)
 	}
 	bad := target
 	bad.Variable = "A=B"
-	if _, err := sealedvalue.New(k.Public(), bad, 1, secret.New([]byte("x"))); !errors.Is(err, name.ErrNotCanonical) {
+	if _, err := encryptedvar.New(k.Public(), bad, 1, secret.New([]byte("x"))); !errors.Is(err, name.ErrNotCanonical) {
 		t.Errorf("no variable: %v", err)
 	}
 }
@@ -189,10 +189,10 @@ func TestLengthsAreHidden(t *testing.T) {
 func TestCheckExpiry(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	for seconds, ok := range map[int64]bool{
-		-1: false, 0: false, 1: true, int64(sealedvalue.MaxLifetime / time.Second): true,
-		int64(sealedvalue.MaxLifetime/time.Second) + 1: false,
+		-1: false, 0: false, 1: true, int64(encryptedvar.MaxLifetime / time.Second): true,
+		int64(encryptedvar.MaxLifetime/time.Second) + 1: false,
 	} {
-		if err := sealedvalue.CheckExpiry(now, now.Unix()+seconds); (err == nil) != ok {
+		if err := encryptedvar.CheckExpiry(now, now.Unix()+seconds); (err == nil) != ok {
 			t.Errorf("in %d s: %v", seconds, err)
 		}
 	}
@@ -214,13 +214,13 @@ func vectors(t testing.TB) map[string]string {
 	return vector
 }
 
-// The test vectors of docs/seal-format.md must keep decrypting, because third-party implementations
-// rely on them.
+// The test vectors of docs/encrypted-variable-format.md must keep decrypting, because third-party
+// implementations rely on them.
 func TestVectors(t *testing.T) {
 	k := keyOf(t, 1)
 	if *update {
 		s := make1(t, k, target, "hunter2")
-		out := fmt.Sprintf("seed %x\nkey-id %x\nseal-id %x\nexpires %d\ncluster %x\nplace %s/%s %s\nvalue %q\ntext %s\n",
+		out := fmt.Sprintf("seed %x\nkey-id %x\nvalue-id %x\nexpires %d\ncluster %x\ntarget %s/%s %s\nvalue %q\ntext %s\n",
 			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, target.Cluster, target.Vault, target.Pipeline,
 			target.Variable, "hunter2", s.Text())
 		if err := os.MkdirAll("testdata", 0o755); err != nil {
@@ -231,11 +231,11 @@ func TestVectors(t *testing.T) {
 		}
 	}
 	vector := vectors(t)
-	s, err := sealedvalue.Parse(vector["text"])
+	s, err := encryptedvar.Parse(vector["text"])
 	if err != nil {
 		t.Fatal(err)
 	}
-	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["seal-id"] ||
+	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["value-id"] ||
 		fmt.Sprint(s.Expires) != vector["expires"] {
 		t.Errorf("the head is read as %+v", s)
 	}
@@ -254,12 +254,12 @@ func FuzzParse(f *testing.F) {
 	f.Add(text)
 	f.Add(text[:len(text)-4])
 	f.Add(strings.Replace(text, "A", "B", 1))
-	f.Add(sealedvalue.Prefix + strings.Repeat("A", 2000))
+	f.Add(encryptedvar.Prefix + strings.Repeat("A", 2000))
 	f.Add("hizo:v2:" + text)
 	f.Fuzz(func(t *testing.T, s string) {
-		parsed, err := sealedvalue.Parse(s)
+		parsed, err := encryptedvar.Parse(s)
 		if err != nil {
-			if !errors.Is(err, sealedvalue.ErrFormat) {
+			if !errors.Is(err, encryptedvar.ErrFormat) {
 				t.Fatalf("%T: %v", err, err)
 			}
 			return
@@ -267,7 +267,7 @@ func FuzzParse(f *testing.F) {
 		if parsed.Text() != s || parsed.Expires <= 0 {
 			t.Errorf("%q is read as %+v", s, parsed)
 		}
-		parsed.KeyID = sealedvalue.KeyID(k.Public()) // pretend that the ciphertext names the right key
+		parsed.KeyID = encryptedvar.KeyID(k.Public()) // pretend that the ciphertext names the right key
 		if value, err := parsed.Open(k, target); err == nil && s != text {
 			t.Errorf("%q opens as %q", s, value.Reveal())
 		}

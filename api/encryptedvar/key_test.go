@@ -1,4 +1,4 @@
-package sealedvalue_test
+package encryptedvar_test
 
 import (
 	"bytes"
@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/api/sealedvalue"
+	"github.com/hizo/hizo/api/encryptedvar"
 )
 
 // authority is a test CA of the same kind as a cluster's CA.
@@ -42,7 +42,7 @@ func newAuthority(t testing.TB, isCA bool) *authority {
 	return &authority{key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
 }
 
-func (a *authority) sign(t testing.TB, k *sealedvalue.Key) {
+func (a *authority) sign(t testing.TB, k *encryptedvar.Key) {
 	t.Helper()
 	sum := sha256.Sum256(k.Statement())
 	var err error
@@ -51,8 +51,8 @@ func (a *authority) sign(t testing.TB, k *sealedvalue.Key) {
 	}
 }
 
-func keyFile(t testing.TB, ca *authority) *sealedvalue.Key {
-	k := &sealedvalue.Key{
+func keyFile(t testing.TB, ca *authority) *encryptedvar.Key {
+	k := &encryptedvar.Key{
 		Cluster: target.Cluster, Vault: "ml", Pipeline: "train", Created: time.Unix(1_800_000_000, 0).UTC(),
 		Public: keyOf(t, 1).Public(),
 	}
@@ -67,7 +67,7 @@ func TestKeyFiles(t *testing.T) {
 		"as printed": k.File(), "with CRLF": bytes.ReplaceAll(k.File(), []byte("\n"), []byte("\r\n")),
 		"with blank lines around": []byte("\n" + string(k.File()) + "\n\n"),
 	} {
-		got, err := sealedvalue.ParseKey(file)
+		got, err := encryptedvar.ParseKey(file)
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 			continue
@@ -78,18 +78,19 @@ func TestKeyFiles(t *testing.T) {
 		if got.ID() != k.ID() || got.Target("X") != k.Target("X") || !got.Created.Equal(k.Created) {
 			t.Errorf("%s: read as %+v", what, got)
 		}
-		if err := got.Verify(other.pem); !errors.Is(err, sealedvalue.ErrKeySignature) {
+		if err := got.Verify(other.pem); !errors.Is(err, encryptedvar.ErrKeySignature) {
 			t.Errorf("%s, another CA: %v", what, err)
 		}
-		if err := got.Verify([]byte("no PEM")); err == nil || errors.Is(err, sealedvalue.ErrKeySignature) {
+		if err := got.Verify([]byte("no PEM")); err == nil || errors.Is(err, encryptedvar.ErrKeySignature) {
 			t.Errorf("%s, no CA: %v", what, err)
 		}
 	}
 	leaf := newAuthority(t, false)
-	if err := keyFile(t, leaf).Verify(leaf.pem); !errors.Is(err, sealedvalue.ErrKeySignature) {
+	if err := keyFile(t, leaf).Verify(leaf.pem); !errors.Is(err, encryptedvar.ErrKeySignature) {
 		t.Errorf("signed by a certificate that is no CA's: %v", err)
 	}
-	// The leading zero byte distinguishes the statement from everything else that the CA signs.
+	// The signed statement starts with a zero byte, so that it cannot be confused with anything
+	// else that the CA signs, such as a certificate.
 	if k.Statement()[0] != 0 {
 		t.Error("a statement begins as a certificate does")
 	}
@@ -112,7 +113,7 @@ func TestKeyFilesAreWhatTheySay(t *testing.T) {
 		if !strings.Contains(text, c.old) {
 			t.Fatalf("%s: no %q in\n%s", what, c.old, text)
 		}
-		got, err := sealedvalue.ParseKey([]byte(strings.Replace(text, c.old, c.new, 1)))
+		got, err := encryptedvar.ParseKey([]byte(strings.Replace(text, c.old, c.new, 1)))
 		if err == nil {
 			err = got.Verify(ca.pem)
 		}
@@ -132,10 +133,10 @@ func TestKeyFilesAreWhatTheySay(t *testing.T) {
 		"another block":      strings.ReplaceAll(text, "HIZO PIPELINE KEY", "PUBLIC KEY"),
 		"cut off":            text[:len(text)/2],
 		"local time":         strings.Replace(text, "Z\n", "+00:00\n", 1),
-		"too large":          text + strings.Repeat("\n", sealedvalue.MaxKeyFile),
+		"too large":          text + strings.Repeat("\n", encryptedvar.MaxKeyFile),
 		"no canonical vault": strings.Replace(text, "Pipeline: ml/", "Pipeline: ML/", 1),
 	} {
-		if _, err := sealedvalue.ParseKey([]byte(file)); !errors.Is(err, sealedvalue.ErrKeyFile) {
+		if _, err := encryptedvar.ParseKey([]byte(file)); !errors.Is(err, encryptedvar.ErrKeyFile) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -145,14 +146,14 @@ func FuzzParseKey(f *testing.F) {
 	f.Add(keyFile(f, newAuthority(f, true)).File())
 	f.Add([]byte("-----BEGIN HIZO PIPELINE KEY-----\nVersion: 1\n\n-----END HIZO PIPELINE KEY-----\n"))
 	f.Fuzz(func(t *testing.T, file []byte) {
-		k, err := sealedvalue.ParseKey(file)
+		k, err := encryptedvar.ParseKey(file)
 		if err != nil {
-			if !errors.Is(err, sealedvalue.ErrKeyFile) {
+			if !errors.Is(err, encryptedvar.ErrKeyFile) {
 				t.Fatalf("%T: %v", err, err)
 			}
 			return
 		}
-		again, err := sealedvalue.ParseKey(k.File())
+		again, err := encryptedvar.ParseKey(k.File())
 		if err != nil || !bytes.Equal(again.Statement(), k.Statement()) || !bytes.Equal(again.Signature, k.Signature) {
 			t.Errorf("%q is read as %+v", file, k)
 		}

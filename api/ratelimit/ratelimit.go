@@ -1,0 +1,174 @@
+// Package ratelimit holds the rate limits of API requests: per principal for authenticated calls,
+// and per network and account for logins and other unauthenticated calls. It also limits how many
+// audit records rejected calls can cause.
+//
+// Package gate applies these limits to every call. The token buckets come from transport/limit,
+// which also limits connections, memory and CPU time. Each node keeps its own buckets, in memory.
+package ratelimit
+
+import (
+	"cmp"
+	"net/netip"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Config holds the rates. Zero values select the defaults, which docs/limits.md lists.
+type Config struct {
+	Principal limit.Rate // requests per principal
+	Self      limit.Rate // requests per principal for actions that need no permission
+	// denials per principal that get their own audit record; further denials are only counted
+	Denials   limit.Rate
+	Anonymous limit.LimiterConfig // unauthenticated requests
+}
+
+// WithDefaults returns c with each zero value replaced by its default.
+func (c Config) WithDefaults() Config {
+	c.Principal = cmp.Or(c.Principal, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
+	c.Self = cmp.Or(c.Self, limit.Rate{Every: 100 * time.Millisecond, Burst: 50})
+	c.Denials = cmp.Or(c.Denials, limit.Rate{Every: 200 * time.Millisecond, Burst: 50})
+	c.Anonymous.Address = cmp.Or(c.Anonymous.Address, limit.Rate{Every: 100 * time.Millisecond, Burst: 60})
+	return c
+}
+
+// These rates limit the audit records that unauthenticated clients can cause, because the audit log
+// is permanent. They allow less than 5 MB per node and day. The bursts are large enough that the
+// first attempts of each kind are audited immediately.
+var (
+	anonymousRecords   = limit.Rate{Every: 15 * time.Second, Burst: 30}
+	failedLoginRecords = limit.LimiterConfig{
+		Address: limit.Rate{Every: time.Minute, Burst: 20}, Total: limit.Rate{Every: 5 * time.Second, Burst: 200},
+	}
+)
+
+// maxPrincipals bounds the table of per-principal limits. Principals are authenticated, so an
+// attacker cannot fill it. If it overflows, all buckets are reset.
+const maxPrincipals = 16 << 10
+
+// Limiter holds the rate limits of one node. It is safe for concurrent use. If a limit is exceeded,
+// its Allow methods return an apierror with the reason RATE_LIMITED and the time to wait.
+type Limiter struct {
+	config Config
+
+	// These limiters are independent, so that a flood of one kind of call cannot block the others.
+	// For example, guessing tokens cannot block logins, and logins cannot block unsealing.
+	unauthenticated, logins, ceremonies *limit.Limiter
+
+	failedLoginRecords *limit.Limiter
+	anonymousRecords   *rate.Limiter
+
+	mu         sync.Mutex
+	principals map[string]*Principal
+}
+
+// New returns a Limiter whose token buckets are full. A part of each overall limit is reserved for
+// the known networks, which are those with a recent login.
+func New(c Config, known *limit.KnownNetworks) *Limiter {
+	c = c.WithDefaults()
+	return &Limiter{
+		config:             c,
+		unauthenticated:    limit.NewLimiter(c.Anonymous, known),
+		logins:             limit.NewLimiter(c.Anonymous, known),
+		ceremonies:         limit.NewLimiter(c.Anonymous, known),
+		failedLoginRecords: limit.NewLimiter(failedLoginRecords, known),
+		anonymousRecords:   anonymousRecords.Limiter(),
+		principals:         make(map[string]*Principal),
+	}
+}
+
+// AllowUnauthenticated counts a call without a valid token against the rate limit of the client's
+// address.
+func (l *Limiter) AllowUnauthenticated(addr netip.Addr) error {
+	return errorOf(l.unauthenticated.Allow(addr, ""))
+}
+
+// AllowLogin counts a login attempt against the rate limits of the client's address and of the
+// account. The account may be empty. Call AllowLogin before any expensive verification.
+func (l *Limiter) AllowLogin(addr netip.Addr, account string) error {
+	v := l.logins.Allow(addr, account)
+	if account == "" { // many workloads may log in at once, so give each a different retry delay
+		v.RetryAfter = v.Backoff
+	}
+	return errorOf(v)
+}
+
+// AllowCeremony counts an attempt to initialize or unseal the cluster against the rate limit of the
+// client's address.
+func (l *Limiter) AllowCeremony(addr netip.Addr) error {
+	return errorOf(l.ceremonies.Allow(addr, ""))
+}
+
+func errorOf(v limit.Verdict) error {
+	if v.OK {
+		return nil
+	}
+	return apierror.RateLimited(v.RetryAfter)
+}
+
+// MayAuditFailedLogin reports whether a failed login from addr gets an audit record of its own.
+func (l *Limiter) MayAuditFailedLogin(addr netip.Addr) bool {
+	return l.failedLoginRecords.Allow(addr, "").OK
+}
+
+// MayAuditAnonymous reports whether the rate limit allows another audit record that summarizes
+// unauthenticated calls.
+func (l *Limiter) MayAuditAnonymous() bool { return l.anonymousRecords.Allow() }
+
+// Drain returns the attempts that AllowUnauthenticated, AllowLogin and AllowCeremony have rejected
+// since the last Drain.
+func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
+	return l.unauthenticated.Drain(), l.logins.Drain(), l.ceremonies.Drain()
+}
+
+// Principal holds the rate limits of one user or workload. All its tokens share them.
+type Principal struct {
+	requests, self, denials *rate.Limiter
+}
+
+// Principal returns the limits of an authenticated principal, such as "user/alice".
+func (l *Limiter) Principal(name string) *Principal {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p, ok := l.principals[name]
+	if !ok {
+		if len(l.principals) >= maxPrincipals {
+			clear(l.principals)
+		}
+		p = &Principal{
+			requests: l.config.Principal.Limiter(), self: l.config.Self.Limiter(), denials: l.config.Denials.Limiter(),
+		}
+		l.principals[name] = p
+	}
+	return p
+}
+
+// AllowRequest counts one request against the principal's rate limit.
+func (p *Principal) AllowRequest(now time.Time) error { return take(p.requests, now) }
+
+// AllowSelfService counts a request that needs no permission against a separate, stricter rate
+// limit. Without that limit, even a principal that has no role could flood the audit log.
+func (p *Principal) AllowSelfService(now time.Time) error { return take(p.self, now) }
+
+// AllowDenial counts the n audit records of a denied or failed call against the principal's rate
+// limit. If it returns an error, the caller must not write those records, and only counts the call.
+func (p *Principal) AllowDenial(now time.Time, n int) error {
+	if err := take(p.denials, now); err != nil {
+		return err
+	}
+	for range n - 1 {
+		p.denials.ReserveN(now, 1)
+	}
+	return nil
+}
+
+func take(bucket *rate.Limiter, now time.Time) error {
+	if bucket.AllowN(now, 1) {
+		return nil
+	}
+	return apierror.RateLimited(time.Duration(float64(time.Second) / float64(bucket.Limit())))
+}
