@@ -45,8 +45,7 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// Node is the part of *cluster.Node that the API uses. Each service gets only the methods that it
-// needs. Services write to the Raft log only through package gate.
+// Node is the subset of the *cluster.Node methods that the API uses.
 type Node interface {
 	server.Node
 	cluster.Node
@@ -75,8 +74,8 @@ type Config struct {
 	Tracer         gate.Tracer      // nil disables tracing
 	Version        string
 
-	// Vault builds the HTTP handler of the API that is compatible with HashiCorp Vault. If the
-	// field is nil, that API is disabled. See server.Config.
+	// Vault builds the HTTP handler for the HashiCorp Vault compatibility API. A nil function
+	// disables that API.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil disables the web UI
@@ -151,7 +150,9 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	hizov1.RegisterRotationServiceServer(r, rotation.New(rotation.Config{
 		Gate: g, Limits: limits, Context: ctx, Leader: node, Engine: c.Rotations,
 	}))
-	hizov1.RegisterSecretServiceServer(r, secret.New(secret.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterSecretServiceServer(r, secret.New(secret.Config{
+		Gate: g, Limits: limits, Federation: env.Federation,
+	}))
 	hizov1.RegisterSinkServiceServer(r, sinkservice.New(sinkservice.Config{Gate: g, Engine: sinks}))
 	hizov1.RegisterSSOServiceServer(r, sso.New(sso.Config{
 		Gate: g, Limits: limits, Federation: env.Federation,

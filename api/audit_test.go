@@ -201,7 +201,13 @@ func TestLeafIsTheStateMachines(t *testing.T) {
 		Version:  7, Decision: fsm.Denied, Policies: []string{"a", "shipped/b"}, Outcome: fsm.CodeDenied, Detail: "d",
 		Count: 3, Generation: 2, Private: []byte{1, 2, 3},
 	}
-	for _, rec := range []fsm.AuditRecord{full, {}, {Seq: 1, Policies: []string{""}}, {Private: make([]byte, 5000)}} {
+	start := full
+	start.Parts = []fsm.AuditPart{
+		{Action: "inject", Resource: "ml/a", Version: 300, Policies: []string{"p"}, Detail: "e"}, {},
+	}
+	for _, rec := range []fsm.AuditRecord{
+		full, start, {}, {Seq: 1, Policies: []string{""}}, {Private: make([]byte, 5000)},
+	} {
 		leaf := rec.LeafBytes()
 		r, err := audit.ParseLeaf(leaf)
 		if err != nil {
@@ -213,6 +219,9 @@ func TestLeafIsTheStateMachines(t *testing.T) {
 			Version:  rec.Version, Decision: uint8(rec.Decision), Policies: rec.Policies, Outcome: uint8(rec.Outcome),
 			Detail: rec.Detail,
 			Count:  rec.Count, Generation: rec.Generation, Sealed: rec.Private,
+		}
+		for _, p := range rec.Parts {
+			same.Parts = append(same.Parts, audit.Part(p))
 		}
 		if !bytes.Equal(r.Leaf(), leaf) || !bytes.Equal(same.Leaf(), leaf) {
 			t.Errorf("leaf of %+v differs", rec)

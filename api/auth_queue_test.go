@@ -18,14 +18,14 @@ func TestLoginsWaitForTheirTurn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{
 		Limits: api.Limits{Rates: ratelimit.Config{
-			Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}},
+			Logins: limit.Rate{Every: 500 * time.Millisecond, Burst: 4},
 		}},
 	})
 	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(),
 		&hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
 		t.Fatal(err)
 	}
-	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Timeout: 3 * time.Second, LoginQueue: time.Minute})
+	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Timeout: 3 * time.Second, QueueTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}

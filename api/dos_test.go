@@ -184,28 +184,37 @@ func begin(t *testing.T, conn *grpc.ClientConn, token string) grpc.ClientStream 
 	return s
 }
 
-// Idle connections are evicted to make room for other clients.
+// Idle connections are evicted to make room for other clients, both before and after their TLS
+// handshake.
 func TestIdleConnectionsGiveWay(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Connections: 40}))
-	for range 100 {
-		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}).Dial("tcp",
-			c.Addr(c.Leader().ID))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
+	for name, limits := range map[string]api.Limits{"silent": {Queued: 40}, "established": {Connections: 40}} {
+		limits.Handshake = time.Minute // so that no connection frees its slot by timing out
+		t.Run(name, func(t *testing.T) {
+			c := apitest.Start(t, alone(limits))
+			for range 100 {
+				conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}).Dial("tcp",
+					c.Addr(c.Leader().ID))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer conn.Close()
+				if limits.Connections != 0 { // the handshake fails for connections above the limit
+					_ = tls.Client(conn, &tls.Config{InsecureSkipVerify: true}).Handshake()
+				}
+			}
+			for _, addr := range []string{"127.0.0.1", "127.0.2.1"} {
+				conn := dial(t, c, c.Leader().ID, fromAddr(addr))
+				if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(),
+					&grpc_health_v1.HealthCheckRequest{}); err != nil {
+					t.Errorf("%s: %v", addr, err)
+				}
+			}
+			c.Await("a count of what was rejected", func() bool {
+				return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 80
+			})
+		})
 	}
-	for _, addr := range []string{"127.0.0.1", "127.0.2.1"} {
-		conn := dial(t, c, c.Leader().ID, fromAddr(addr))
-		if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(),
-			&grpc_health_v1.HealthCheckRequest{}); err != nil {
-			t.Errorf("%s: %v", addr, err)
-		}
-	}
-	c.Await("a count of what was rejected", func() bool {
-		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 80
-	})
 }
 
 // announce starts n calls on one connection. Each call announces a message of the given size, but

@@ -143,16 +143,20 @@ func (l *leases) issue(ctx context.Context, who *apitest.Session, role string) (
 	to := inject.LeaseTarget{
 		Cluster: out.GetClusterId(), Principal: who.Principal, Vault: "ml", Role: role, Lease: out.GetLease().GetId(),
 	}
-	to.Field = "username"
-	username, err := inject.OpenLease(key, to, out.GetSealedUsername())
+	from, err := inject.NewReceiver(key, out.GetResponseKey())
 	if err != nil {
 		return nil, err
 	}
-	if _, err := inject.OpenLease(key, to, out.GetSealedPassword()); err == nil {
+	to.Field = "username"
+	username, err := inject.OpenLease(from, to, out.GetSealedUsername())
+	if err != nil {
+		return nil, err
+	}
+	if _, err := inject.OpenLease(from, to, out.GetSealedPassword()); err == nil {
 		l.t.Error("the password opens as a user name")
 	}
 	to.Field = "password"
-	password, err := inject.OpenLease(key, to, out.GetSealedPassword())
+	password, err := inject.OpenLease(from, to, out.GetSealedPassword())
 	if err != nil {
 		return nil, err
 	}

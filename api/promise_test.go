@@ -403,7 +403,12 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 				Cluster: in.GetClusterId(), Principal: in.GetPrincipal(), Vault: "ml", Path: "db/main",
 				Field: "password", Version: in.GetValues()[0].GetVersion(),
 			}
-			value, err := inject.OpenValue(key, target, in.GetValues()[0].GetSealed())
+			from, err := inject.NewReceiver(key, in.GetResponseKey())
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			value, err := inject.OpenValue(from, target, in.GetValues()[0].GetSealed())
 			if err != nil || string(value.Reveal()) != "hunter2" || target.Principal != "workload/train" {
 				t.Errorf("the injected value does not open: %v", err)
 			}

@@ -82,8 +82,8 @@ const ServerName = keys.ServerName
 // NewDirectory returns an empty Directory.
 func NewDirectory() *Directory { return replica.NewDirectory() }
 
-// NewTerm returns a Term that commits records through the given leader. The number argument is the
-// Raft term in which the records are valid, or 0 for any term.
+// NewTerm returns a Term that commits records through the given leader. The records are valid only
+// in the Raft term given by `number`, or in any term if `number` is 0.
 func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
 	return replica.NewTerm(leader, number, now)
 }
@@ -103,8 +103,8 @@ func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx
 // writes nothing.
 func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
 
-// BoundToSeal reports whether dataDir holds a cluster member's data. Only that member's seal device
-// can decrypt such data.
+// BoundToSeal reports whether dataDir holds the data of a cluster member, and so can be decrypted
+// only with that member's seal device.
 func BoundToSeal(dataDir string) bool { return replica.BoundToSeal(dataDir) }
 
 // OriginOf returns the name of the cluster's audit log, as it appears in checkpoints.

@@ -18,8 +18,8 @@ type Export struct {
 	From, To uint64 // half-open range [From, To) of audit record numbers
 	// WithStart adds a proof that lets the export be verified without the preceding records.
 	WithStart bool
-	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends
-	// there.
+	// Signed is an optional callback that runs after each checkpoint is written. Returning false
+	// ends the export at that checkpoint.
 	Signed func(fsm.Checkpoint) bool
 }
 
@@ -152,10 +152,8 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 	return known.formatNote(c)
 }
 
-// TrustOf returns the trust anchors for offline verification of the audit log. The anchors are the
-// hashes of the first record and of each membership change that a majority of the previous members
-// could not sign. Such changes are restores from a backup, recoveries from quorum loss, and some
-// member removals.
+// TrustOf returns the trust anchors for offline verification of the audit log: the hash of the
+// first record, and the hashes of restores and similar membership changes (see audit.Trust).
 func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
 
 // TrustAt is like TrustOf, but for a verification that starts at the given record number. That

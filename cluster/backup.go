@@ -10,10 +10,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Backup writes the cluster's replicated state to w as a backup file (see package backup). It
-// returns *NotLeaderError on a follower. Before completing the file, Backup commits an audit record
-// for it, and waits until a majority of the members has signed a checkpoint that covers the record.
-// After an error, discard the data written to w.
+// Backup writes the cluster's replicated state to w as a backup file (see package backup). Before
+// completing the file, it commits an audit record of the backup, and waits for a signed checkpoint
+// that covers the record. It returns *NotLeaderError on a follower. After any error, discard the
+// data written to w.
 func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (fsm.Backup, error) {
 	if !n.Leading() {
 		return fsm.Backup{}, &NotLeaderError{Leader: n.replica.Leader()}

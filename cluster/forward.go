@@ -22,9 +22,9 @@ import (
 //	commitOwnRecord  its own: it was unsealed, or it releases its share
 //	ForwardRecord    audit records of its clients' requests
 //
-// The follower does not trust the leader's response alone. It waits until it has applied the record
-// and found it in its own log. Only then does it take the audited action, such as sending its share
-// of the root key to another node. The leader handles forwarded records in handleForwarded.
+// The follower does not trust the leader's response alone. Before it performs the audited action,
+// such as sending its key share to another node, the follower waits until the record appears in its
+// own log. The leader's side is in handleForwarded.
 
 // Limits on the records that a member may forward to the leader. The rate limit counts bytes rather
 // than records, because its purpose is to limit the growth of the log.
@@ -38,8 +38,8 @@ const (
 	forwardBurst       = 2 << 20
 )
 
-// viaPrefix marks a forwarded audit record. The leader appends it, followed by the ID of the
-// forwarding member, to the record's Detail field.
+// viaPrefix marks a forwarded audit record. The leader appends "via=" and the ID of the forwarding
+// member to the record's Detail field.
 const viaPrefix = "via="
 
 // forwardedActions are the actions for which a member may forward an audit record with the decision
@@ -79,8 +79,8 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 }
 
 // waitForAuditRecords waits until this node has applied the log entry at result.Index, and checks
-// that the entry produced all the given audit records. The `after` argument is the index that this
-// node had applied before it forwarded the command.
+// that the entry produced all the given audit records. `after` is this node's applied index from
+// before the command was forwarded.
 func (n *Node) waitForAuditRecords(
 	ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit,
 ) error {
@@ -113,9 +113,8 @@ func (n *Node) waitForAuditRecords(
 }
 
 // commitOwnRecord commits a record about this node through the current leader, and returns the
-// record's Raft log index. It retries until ctx is done, because leadership may be changing. It
-// also retries when an attempt may or may not have been committed, so the record must be safe to
-// apply twice.
+// record's Raft log index. It retries until ctx is done, even after an unknown outcome, so the
+// record must be idempotent.
 func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint64, err error) {
 	const first, maxWait = 20 * time.Millisecond, 500 * time.Millisecond
 	encoded, err := replica.EncodeRecord(cmd)
@@ -149,13 +148,12 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 }
 
 // ForwardRecord commits the audit records of a client request that this node handled. A follower
-// forwards them to the leader. cmd.Body must be nil, and each audit record must have an encrypted
-// part. A sealed node can forward only the failures of unauthenticated requests, such as an unseal
-// attempt with a wrong share.
+// forwards them to the leader. cmd.Body must be nil, and each record's confidential fields must
+// already be encrypted. A sealed node can forward only failures of unauthenticated requests, such
+// as an unseal attempt with a wrong share.
 //
-// It returns the same errors as Propose. If the state machine rejects the record, that is reported
-// in the result. After an *UnknownOutcomeError the record may be forwarded again, and may then
-// appear in the log twice.
+// ForwardRecord returns the same errors as Propose. A rejection by the state machine is reported in
+// the result, not as an error. Retrying after an *UnknownOutcomeError may log the record twice.
 func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if n.IsLeader() {
 		return n.Propose(ctx, cmd)
@@ -237,10 +235,9 @@ func isPrintable(s string, most int) bool {
 	return len(s) <= most && utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// handleForwarded runs on the leader, and proposes a command that a member forwarded. Audit records
-// about the member's clients are kept unchanged, except that the member's ID is added. If the
-// command is about the member itself, only its body is kept. Its audit record is rebuilt from the
-// member's authenticated identity.
+// handleForwarded runs on the leader, and proposes a command that a member forwarded. The audit
+// records of a client request are tagged with the member's ID. For a command about the member
+// itself, the leader builds the audit record instead of trusting the forwarded one.
 func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
 	if !replica.IsTrusted(from) {
 		return fsm.Result{}, fmt.Errorf("%s is not approved: %w", from.ID, ErrNotAllowed)
@@ -250,7 +247,8 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	}
 	var err error
 	if cmd.Body == nil {
-		// a sealed leader lacks the key to check that the sender's membership record is authentic
+		// reject the command while sealed: verifying the sender's membership requires a key that a
+		// sealed node lacks
 		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() {
 			err = ErrSealed
 		}
@@ -284,8 +282,8 @@ func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, e
 		}
 		return replica.NodeCommand(from, b, keys.ShareReleaseAudit(*b)), nil
 	case *fsm.Unsealed:
-		// A member normally reports only its own unsealing. It may report the unsealing of another
-		// member only if it sent the root key to that member (keys.Manager.DistributeRootKey).
+		// A member may report that it was unsealed itself. It may report that another member was
+		// unsealed only if it sent that member the root key.
 		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodKeyHolders)
 		if !own && (b.Node == from || b.Method != keys.MethodRootTransfer) {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the unsealing of %s: %w", from, b.Node, ErrNotAllowed)

@@ -9,12 +9,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// runSealHealthTask transfers leadership when this leader's seal device stops responding. Such a
-// leader can still replicate over existing connections. But it cannot sign audit checkpoints or
-// authenticate new connections, so restarted nodes could not reach it.
+// runSealHealthTask transfers leadership when this leader's seal device stops responding. Without
+// the device, the leader cannot sign audit checkpoints or authenticate new connections from other
+// nodes.
 //
-// If the seal devices of all nodes are down, leadership would move from node to node endlessly. To
-// limit that, a node gives up leadership for this reason at most once a minute.
+// A node gives up leadership for this reason at most once a minute, so that leadership does not
+// circulate rapidly when all seal devices are down.
 func (n *Node) runSealHealthTask(ctx context.Context) {
 	const pause, limit, between = time.Second, 2 * time.Second, time.Minute
 	failed := 0

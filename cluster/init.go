@@ -23,9 +23,8 @@ type InitRequest struct {
 	Name       string
 	KeyHolders int // number of key holder shares
 	Threshold  int // shares needed to unseal
-	// Recipients are the key holders' public keys for the age encryption tool, in the same order as
-	// the shares. Later key rotations encrypt the new shares to these keys. Init itself returns
-	// unencrypted shares.
+	// Recipients are the key holders' `age` public keys, in the same order as the shares. Later key
+	// rotations encrypt the new shares to these keys. Init itself returns unencrypted shares.
 	Recipients []string
 
 	// The first users enroll with a one-time code. These fields are the code's hash, the roles that
@@ -215,9 +214,9 @@ func makeGenesis(
 	return genesis, root, list, nil
 }
 
-// bootstrap makes this node the only voter of a new Raft cluster. If a Raft log already exists and
-// this node is its only voter, an earlier Init crashed, and bootstrap reuses the log. Any other
-// existing log results in ErrAlreadyInitialized.
+// bootstrap makes this node the only voter of a new Raft cluster. It reuses a Raft log left by a
+// crashed Init, in which this node is the only voter. For any other existing log, it returns
+// ErrAlreadyInitialized.
 func (n *Node) bootstrap(ctx context.Context) error {
 	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),

@@ -20,8 +20,8 @@ var (
 )
 
 // followLeadership starts and stops the leader's background tasks as Raft reports leadership
-// changes. If several notifications are pending, it acts only on the latest. Receiving true twice
-// in a row therefore means that this node lost and regained leadership.
+// changes. If several notifications are pending, it acts only on the latest. A "became leader"
+// notification can therefore follow another one, which means that leadership was lost and regained.
 func (n *Node) followLeadership() {
 	end := func(error) {}
 	defer func() { end(ErrShutdown) }()
@@ -71,9 +71,8 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	// Start the health check of the seal device before the clock check. The clock check needs a
-	// signature from that device, so it blocks forever if the device is broken. The health check
-	// then transfers leadership.
+	// Start the seal device's health check first. If the device is broken, the clock check below
+	// blocks forever, and only the health check can transfer leadership.
 	wg.Go(func() { n.runSealHealthTask(ctx) })
 	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
@@ -174,9 +173,11 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 }
 
 // ProxyTarget returns the ID of the leader to which this follower can proxy client connections, or
-// "" if no other node leads. The second result says where to connect. For a trusted node it is
-// empty, which means the leader's peer port. An untrusted node is not allowed to proxy through the
-// peer port, so it gets the leader's client address.
+// "" if no other node leads.
+//
+// The `port` result is normally empty, and the caller connects to the leader's peer port. If this
+// node is unapproved or quarantined, it cannot use the peer port, and `port` is the leader's client
+// address.
 func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.replica.Leader()
 	if info.ID == n.cfg.ID {
@@ -203,9 +204,8 @@ func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next()
 // ErrLeadershipTransfer. After an error this node usually still leads; call Leader to find out.
 //
 // A manual transfer overrides Config.PreferredLeader, so that leadership does not move straight
-// back. If the caller names the new leader, that node does not hand leadership to a preferred
-// leader during its term. Otherwise this node stops being a preferred leader until it restarts or
-// leads again.
+// back. If an ID is given, the new leader ignores preferred leaders for its whole term. If the ID
+// is empty, the old leader loses its own preferred status until it restarts or leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	if err := n.membership.Leadership.Transfer(ctx, "asked for", to); err != nil {
 		return err
@@ -214,9 +214,8 @@ func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	return nil
 }
 
-// LeaderPosition returns the leader's applied index, from which this node can compute its lag. The
-// local Raft commit index would hide the lag, because on a follower it never exceeds the entries
-// that the follower has received.
+// LeaderPosition returns the leader's applied index, from which this node can compute its
+// replication lag.
 func (n *Node) LeaderPosition(ctx context.Context) (uint64, error) {
 	leader := n.replica.Leader().ID
 	switch leader {

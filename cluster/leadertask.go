@@ -9,10 +9,9 @@ import (
 // task must return when ctx is done.
 type LeaderTask func(ctx context.Context, n *Node, t *Term)
 
-// serializeTask wraps a task so that its run in a new term waits until its run in the previous term
-// has returned. The rest of the new term starts without waiting. A task can hang even after its
-// context is canceled, for example a backup to a dead file server, and such a hang must not block
-// all writes to the cluster.
+// serializeTask wraps a task so that it does not start in a new term until its previous run has
+// returned. If that run hangs, only this task is delayed, and the new term's other tasks start
+// normally.
 func serializeTask(task LeaderTask) LeaderTask {
 	turn := make(chan struct{}, 1)
 	return func(ctx context.Context, n *Node, t *Term) {

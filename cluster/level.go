@@ -11,10 +11,11 @@ import (
 
 // Feature levels (fsm/level.go) let two builds coexist during a rolling upgrade. Each node
 // announces the highest level that its build supports. The leader raises the cluster's level once
-// every member supports a higher level. Until then, no record that needs the higher level is
-// proposed, so no node receives a record that it cannot decode. The level never decreases. A build
-// that does not support the cluster's level cannot start, join, or apply the record that raised the
-// level.
+// every member supports the new level, and never lowers it.
+//
+// A record is proposed only if the cluster's level allows it, so every node can decode every
+// record. A build that is too old for the cluster's level cannot start, join, or apply the record
+// that raised the level.
 
 // LevelError means that a command needs a higher feature level than the cluster's. Nothing was
 // proposed.
@@ -32,8 +33,7 @@ func (e *LevelError) Error() string {
 }
 
 // checkLevel rejects a record that needs a higher feature level than the cluster has. It reads the
-// level from this node's state, which can lag behind the committed level but never exceeds it. So
-// every member supports any record that checkLevel accepts.
+// level from this node's state. A stale value is safe, because the level only ever increases.
 func (n *Node) checkLevel(cmd fsm.Command) error {
 	needs, has := cmd.Since(), n.store.Level()
 	if _, first := cmd.Body.(*fsm.Genesis); needs <= has || first {

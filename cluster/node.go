@@ -187,8 +187,8 @@ func (n *Node) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	return n.ProposeAfter(ctx, cmd, nil)
 }
 
-// ProposeAfter is like Propose, but calls the enqueued function as soon as the record is queued.
-// That function must not block. Records commit in queue order.
+// ProposeAfter is like Propose, but calls the `enqueued` callback as soon as the record is queued.
+// The callback must not block. Records commit in queue order.
 func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
 	if n.keys.Sealed() && !cmd.Kind().Keyless {
 		if !n.IsLeader() { // redirect to the leader, which may be unsealed

@@ -34,7 +34,10 @@ func (n *Node) startPeerServers() {
 			grpc.UnaryInterceptor(withStatus),
 		}
 	}
-	peers := grpc.NewServer(options(64, replica.MaxPeerMessage)...)
+	// Use fixed flow-control windows. With dynamic windows, gRPC sends a ping after each request to
+	// estimate the bandwidth.
+	peers := grpc.NewServer(append(options(64, replica.MaxPeerMessage),
+		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(replica.MaxPeerMessage))...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
 	// These limits bound the memory that a non-member can make this node use.
 	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage),
@@ -89,9 +92,8 @@ func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	return m, nil
 }
 
-// authorizeMember returns the calling member and applies its rate limit. It does not require the
-// member to be trusted (approved and not quarantined). Only the Announce and Share RPCs use it. For
-// Share, ReleaseShare checks trust later.
+// authorizeMember returns the calling member and applies the member's rate limit. It also accepts
+// unapproved and quarantined members, so the RPC's handler must reject those if necessary.
 func (s *peerServer) authorizeMember(ctx context.Context) (fsm.Member, error) {
 	m, err := s.authenticate(ctx)
 	if err == nil {
@@ -109,8 +111,8 @@ func (s *peerServer) authorizeTrusted(ctx context.Context) (fsm.Member, error) {
 	return m, err
 }
 
-// Per-member rate limits, as a rate per second and a burst size. One limit is for adding records to
-// the Raft log, and the other is for RPCs that use the HSM.
+// Per-member rate limits, each as a rate per second and a burst size. recordRate limits additions
+// to the Raft log, and hsmRate limits RPCs that use the HSM.
 const (
 	recordRate, recordBurst = 2, 20
 	hsmRate, hsmBurst       = 20, 100
@@ -130,8 +132,8 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	}
 	limiter := l.buckets[id]
 	if limiter == nil {
-		// A full token bucket behaves like a new one, so it can be deleted. This frees the buckets
-		// of removed members.
+		// Delete the full token buckets, so that buckets of removed members do not accumulate. This
+		// loses nothing, because a new bucket starts full.
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.buckets[id] = limiter
@@ -292,7 +294,7 @@ func (s *peerServer) SignCheckpoint(
 	return &peerpb.SignCheckpointReply{Signature: signature}, err
 }
 
-// prover authorizes the caller and returns this node's TPM.
+// prover authorizes the caller, and returns the attest.Prover for this node's TPM.
 func (s *peerServer) prover(ctx context.Context) (attest.Prover, error) {
 	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err

@@ -12,9 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// preference holds the in-memory overrides of Config.PreferredLeader. A preference never affects an
-// election. Instead, a leader that is not preferred transfers leadership once a preferred voter has
-// been healthy for Config.ReturnAfter.
+// preference holds the temporary overrides of Config.PreferredLeader. Elections ignore that
+// setting. Instead, the elected leader transfers leadership to a preferred voter that has been
+// healthy for Config.ReturnAfter.
 type preference struct {
 	pinnedTerm atomic.Uint64 // term in which an operator chose this node as leader
 	yielded    atomic.Bool   // set when an operator moves leadership away from this node for maintenance
@@ -39,9 +39,8 @@ func (n *Node) isPreferred() bool {
 	return n.cfg.PreferredLeader && !n.preference.yielded.Load() && (rests == nil || time.Now().After(*rests))
 }
 
-// couldLead reports whether this node is healthy enough to be the leader. A leader steps down if
-// one of the same checks fails. Comparing clocks with the other voters also proves that this node
-// can reach a majority.
+// couldLead reports whether this node is healthy enough to be the leader: it is unsealed, has disk
+// space and a working seal device, and a majority of the voters confirms its clock.
 func (n *Node) couldLead(ctx context.Context) bool {
 	if n.keys.Sealed() || n.replica.Disk.Status().Low {
 		return false

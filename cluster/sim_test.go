@@ -26,8 +26,8 @@ import (
 
 // TestSim runs three nodes in one process, with Raft, the proposer and the state machine. The
 // network and disks are in memory, and time is simulated. A seed determines the faults and
-// operations, but not goroutine scheduling. `make chaos-fast` runs thousands of seeds, and `go
-// test` a few.
+// operations, but not goroutine scheduling. `make e2e SUITE=simulation` runs thousands of seeds,
+// and `go test` a few.
 var (
 	simSeed  = flag.Uint64("sim.seed", 1, "the first seed of TestSim")
 	simSeeds = flag.Int("sim.seeds", testenv.Size(1, 6), "how many seeds TestSim runs")
@@ -40,10 +40,13 @@ func TestSim(t *testing.T) {
 		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d rejected after their revocation", *simSeeds,
 			*simSeed, calls, linear, rejected)
 	})
+	failed := t.Failed
 	for i := range *simSeeds {
 		seed := *simSeed + uint64(i)
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
+			if t.Parallel(); failed() {
+				t.Skip("another seed has failed")
+			}
 			synctest.Test(t, func(t *testing.T) {
 				w := newSimCluster(t, seed, 3)
 				w.run()

@@ -31,8 +31,8 @@ func (n *Node) followState() {
 	})
 }
 
-// followFiles watches the replicated state for the changes whose handling needs the HSM. It
-// destroys this node's obsolete Shamir shares, and saves the list of verified members.
+// followFiles handles the changes of the replicated state that require HSM calls. It destroys this
+// node's obsolete Shamir shares, and saves the list of verified members.
 func (n *Node) followFiles() {
 	var members, cluster uint64
 	n.onStateChange(func() {

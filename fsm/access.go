@@ -25,9 +25,9 @@ type AccessApproval struct {
 	At        int64  // cluster time of the approval
 }
 
-// AccessApprove is the command that replaces the stored break-glass approvals. Enrollment is set
-// only if enough key holders have approved that enrollment. The node that proposes the command has
-// already verified their shares.
+// AccessApprove is the command that replaces the stored break-glass approvals. The Enrollment field
+// is set only once enough key holders have approved. The node that proposes the command has already
+// verified their shares.
 type AccessApprove struct {
 	Approvals  []AccessApproval
 	MAC        []byte // MAC of the Access object that results from this command

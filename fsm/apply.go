@@ -65,10 +65,10 @@ type outcome struct {
 	Result
 	versions []uint32 // the secret version to report in each of the command's audit records
 	detail   string   // Detail text for an audit record that Apply generates itself (see Kind.Action)
-	// withheld has one element for each audit record. An element is true if that secret was
-	// readable, but was not returned because reading another secret in the same command failed.
+	// withheld has one element for each of the command's audit records. An element is true if the
+	// secret was readable, but was not returned because another read in the command failed.
 	withheld []bool
-	// the command is a retry that ran again, so this result replaces that of the first attempt
+	// replaced is true if the command is a retry whose result replaces that of the first attempt.
 	replaced bool
 	note     string // text that Apply appends to the audit record's detail
 }
@@ -91,8 +91,8 @@ func (t *tx) apply() Result {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
-	// t.checked caches the list of objects that checkReads last found unchanged. Any command other
-	// than a read may have changed those objects, so clear the cache.
+	// t.checked caches the objects that checkReads last found unchanged. Clear that cache, because
+	// a command other than a read may have changed them.
 	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first {
 		t.checked = nil
 	}
@@ -205,10 +205,9 @@ func (t *tx) wellFormed() bool {
 	return true
 }
 
-// checkReads implements optimistic concurrency control. The `reads` argument lists the objects that
-// the proposing node read when it built the command. Each object must be unchanged since then,
-// including by earlier commands in this Raft entry. Otherwise the node must build the command
-// again.
+// checkReads implements optimistic concurrency control. The `reads` argument lists the objects on
+// which the command was based. If any of them has changed since, even earlier in the same Raft
+// entry, the command is rejected and must be built again.
 func (t *tx) checkReads(reads []Read) outcome {
 	checked := reads
 	for i := range reads {
@@ -224,8 +223,8 @@ func (t *tx) checkReads(reads []Read) outcome {
 			if !t.allowedAfterExpiry(token) {
 				return reject(CodeExpired)
 			}
-			// This command may use the expired token, but the next command might not, so don't
-			// cache the result of this check.
+			// The token has expired, but this particular command may still use it. Don't cache the
+			// result, because the next command may not be allowed to.
 			checked = nil
 		}
 		if o != nil && !alive(t, o) {

@@ -457,8 +457,8 @@ func TestBadRecordStandsAlone(t *testing.T) {
 	withBody := func(body []byte) []byte {
 		c := w.Put("ml", "db", 2)
 		record := fsm.EncodeCommand(c)
-		end := len(record) - len(fsm.EncodeBody(c.Body)) - 2 // the body is the last field, preceded by its length
-		return append(append(record[:end:end], 0xc4, byte(len(body))), body...)
+		end := bytes.LastIndex(record, fsm.EncodeBody(c.Body)) - 2                         // the body is preceded by its length
+		return append(append(append(record[:end:end], 0xc4, byte(len(body))), body...), 0) // 0 is the attempt
 	}
 	many := w.Put("ml", "db", 2)
 	many.Audits = make([]fsm.Audit, fsm.MaxRefs+1)
@@ -496,7 +496,7 @@ func TestUnknownFormatHalts(t *testing.T) {
 	good := fsm.EncodeCommand(genesis)
 	unknownKind, unknownBody := bytes.Clone(good), bytes.Clone(good)
 	unknownKind[2] = 6 // the kind follows the format byte and the array header
-	unknownBody[len(good)-len(fsm.EncodeBody(genesis.Body))] = 9
+	unknownBody[bytes.LastIndex(good, fsm.EncodeBody(genesis.Body))] = 9
 	for name, data := range map[string][]byte{
 		"entry format":   append([]byte{9}, fsm.EncodeEntry(fsm.Entry{Records: [][]byte{good}})[1:]...),
 		"command format": fsm.EncodeEntry(fsm.Entry{Records: [][]byte{good, append([]byte{9}, good[1:]...)}}),

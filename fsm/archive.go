@@ -6,9 +6,10 @@ import (
 )
 
 // ArchiveObject describes the file or S3 object in which an audit sink has stored the audit records
-// [From, To). It is also the command that adds this description to the state. Unlike most commands,
-// it is not audited, because its audit record would in turn need archiving. It also needs no MAC,
-// because the archived data is always read back before it is trusted.
+// [From, To). It is also the command that stores this description.
+//
+// This command is not audited, because its audit record would in turn have to be archived. It needs
+// no MAC, because the archive is read back and verified before it is trusted.
 type ArchiveObject struct {
 	Sink     [8]byte // ID of the sink
 	From, To uint64
@@ -47,11 +48,10 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
-// AuditRetentionStart returns the time, in Unix milliseconds, at which the retention period of
-// audit record seq starts. That is normally the record's timestamp, which the caller passes in the
-// `dated` argument. If the cluster's clock was later corrected to a time before that timestamp, the
-// period starts at the corrected time instead. Otherwise a record written while the clock was years
-// ahead could not be pruned for years. It returns the errors of AuditBefore.
+// AuditRetentionStart returns when the retention period of audit record seq starts, in Unix
+// milliseconds. The result is normally `dated`, the record's timestamp. If a later clock correction
+// set cluster time back before that timestamp, the result is the corrected time. The errors are
+// those of AuditBefore.
 func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

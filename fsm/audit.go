@@ -18,7 +18,14 @@ import (
 // canonical encoding that the tree hashes (RFC 6962, section 2.1). Seq is the record's number,
 // counted from 0. Index is the Raft index, and Time is cluster time in Unix milliseconds. The other
 // fields come from the Audit and Result types.
+//
+// A Start command logs in and reads secrets, but writes only one record. That record describes the
+// login and has one AuditPart for each secret value. AuditRecord.Expand splits it into separate
+// records.
 type AuditRecord = auditlog.Record
+
+// AuditPart describes an additional action in an audit record that covers several actions.
+type AuditPart = auditlog.Part
 
 // AuditQuery selects audit records by Principals, Resources and Actions. A record must match one
 // name in each non-empty list, and a name that ends in a slash matches as a prefix. The Where field
@@ -26,9 +33,9 @@ type AuditRecord = auditlog.Record
 // skip repeated records.
 type AuditQuery = auditlog.Query
 
-// These are the actions of the audit records that change which nodes may sign audit checkpoints. An
-// offline verifier learns the signers from these records, so they must not be forged. Apply
-// therefore writes them itself, and rejects any other record with one of these actions.
+// These audit actions change which nodes may sign audit checkpoints. Offline verifiers learn the
+// signers from records with these actions. To prevent forgery, Apply generates such records itself
+// and rejects any that a command supplies.
 const (
 	ActionGenesis = "genesis"
 	ActionJoin    = "join"
@@ -50,37 +57,55 @@ var (
 // another format byte, and ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (AuditRecord, error) { return auditlog.ParseLeaf(data) }
 
-// writeAuditRecords appends the current command's audit records to the audit log.
+// writeAuditRecords appends the command's audit records to the Merkle tree. If the command's kind
+// has OneRecord set, it writes a single record, which holds every action after the first as an
+// AuditPart.
 func (t *tx) writeAuditRecords(out *outcome) {
 	cmd := &t.cmd
-	for i := range cmd.Audits {
-		a := &cmd.Audits[i]
+	records := len(cmd.Audits)
+	var parts []AuditPart
+	if t.kind.OneRecord && records > 1 {
+		records, parts = 1, make([]AuditPart, records-1)
+		for i := range parts {
+			parts[i] = t.describeAction(out, i+1)
+		}
+	}
+	for i := range records {
+		a, own := &cmd.Audits[i], t.describeAction(out, i)
 		r := AuditRecord{
 			Seq: t.audit.Size(), Index: t.index, Time: t.time, Principal: cmd.Principal,
-			Action: a.Action, Resource: a.Resource, Decision: a.Decision, Policies: a.Policies,
-			Outcome: out.Code, Detail: a.Detail, Count: max(a.Count, 1),
-			Generation: a.Generation, Private: a.Private,
+			Action: own.Action, Resource: own.Resource, Version: own.Version, Decision: a.Decision,
+			Policies: own.Policies, Outcome: out.Code, Detail: own.Detail, Count: max(a.Count, 1),
+			Generation: a.Generation, Private: a.Private, Parts: parts,
 		}
 		if a.Decision != Allowed && out.Code == CodeOK {
 			r.Outcome = CodeDenied
 		}
-		if i < len(out.versions) {
-			r.Version = out.versions[i]
-		}
-		if t.kind.Action != "" {
-			r.Action, r.Detail = t.kind.Action, out.detail
-		}
-		if out.note != "" {
-			r.Detail = joinDetails(r.Detail, out.note)
-		}
-		switch {
-		case out.Duplicate:
-			r.Detail = joinDetails(r.Detail, "duplicate")
-		case i < len(out.withheld) && out.withheld[i]:
-			r.Detail = joinDetails(r.Detail, "withheld: another reference of the request was rejected")
-		}
 		t.must(t.audit.Append(&r))
 	}
+}
+
+// describeAction returns the command's Audits[i] as an AuditPart, and adds the results of applying
+// the command, such as the secret version.
+func (t *tx) describeAction(out *outcome, i int) AuditPart {
+	a := &t.cmd.Audits[i]
+	r := AuditPart{Action: a.Action, Resource: a.Resource, Policies: a.Policies, Detail: a.Detail}
+	if i < len(out.versions) {
+		r.Version = out.versions[i]
+	}
+	if t.kind.Action != "" {
+		r.Action, r.Detail = t.kind.Action, out.detail
+	}
+	if out.note != "" {
+		r.Detail = joinDetails(r.Detail, out.note)
+	}
+	switch {
+	case out.Duplicate:
+		r.Detail = joinDetails(r.Detail, "duplicate")
+	case i < len(out.withheld) && out.withheld[i]:
+		r.Detail = joinDetails(r.Detail, "withheld: another reference of the request was rejected")
+	}
+	return r
 }
 
 // joinDetails joins two parts of an audit record's Detail field.
@@ -114,7 +139,8 @@ func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 }
 
 // AuditRecords yields the records [from, to), oldest first. The sequence stops at the first error.
-// Reaching a pruned record yields ErrPruned.
+// Reaching a pruned record yields ErrPruned. A record that covers several actions is yielded once;
+// call AuditRecord.Expand to split it.
 func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return iterateRecords(s, AuditSpan{from, to}, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
 		return l.Records(from, to, visit)
@@ -122,15 +148,18 @@ func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
 }
 
 // AuditRecordsBackward yields the records [from, to), newest first, and stops before any pruned
-// records. It fails with the same errors as AuditFind.
+// records. It is AuditFind with a query that matches every record.
 func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return s.AuditFind(context.Background(), AuditSpan{from, to}, AuditQuery{})
 }
 
 // AuditFind yields the records in a span that match q, newest first, and stops before any pruned
-// records. Records are stored in indexed blocks, so AuditFind reads only the blocks that can match,
-// plus the newest records that are not in a block yet. The sequence stops at the first error: a
-// context error, ErrMalformed for damaged data, or an error from a closed store or from Pebble.
+// records. It uses an index to skip blocks of records that cannot match. The sequence stops at the
+// first error: a context error, ErrMalformed for damaged data, or an error from a closed store or
+// from Pebble.
+//
+// A record that covers several actions is split with AuditRecord.Expand, and the matching actions
+// are yielded in reverse order. Consecutive results can therefore have the same Seq.
 func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
 	return iterateRecords(s, in, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
 		return l.Find(ctx, in.From, in.To, q, visit)
@@ -140,20 +169,18 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 // AuditSpan is the range of audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore returns the key under which the previous value of ObjClock is saved when cluster
-// time is corrected at the given Raft index. For the first correction, the saved value is the zero
-// value.
+// objClockBefore returns the database key that holds the value of ObjClock from before the clock
+// correction at the given Raft index. For the first correction, that is the zero value.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
-// AuditSpans returns the ranges of audit records with since <= Time < until, newest first. Both
-// bounds are Unix milliseconds, and 0 means unbounded. Pruned records are left out. There can be
-// several ranges, because a clock correction sets cluster time back, so the same times can occur
-// more than once in the log. It returns the errors of AuditBefore.
+// AuditSpans returns the ranges of unpruned audit records with since <= Time < until, newest first.
+// Both bounds are Unix milliseconds, and 0 means unbounded. There can be several ranges if a clock
+// correction has set cluster time back. The errors are those of AuditBefore.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
-	// Read the log's size before reading the last clock correction. In the opposite order, the size
-	// could include records written after a correction that was missed.
+	// Read the log's size first and the clock mark second. In the opposite order, the size could
+	// include records written after a clock correction that the mark does not show.
 	end := s.AuditSize()
 	mark, _ := read[clockMark](s, ObjClock)
 	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
@@ -197,13 +224,15 @@ func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq u
 	return seq, err
 }
 
-// AuditHashes returns a reader of the audit tree's hashes, for proofs with package tlog. The store
-// itself has the hashes needed to prove its checkpoints, the records that are never pruned, and all
-// records and tree sizes from AuditFirst on.
+// AuditHashes returns a reader of the audit tree's hashes, for building proofs with package tlog.
+// The store keeps the hashes needed to prove:
+//   - its checkpoints
+//   - the records that are never pruned
+//   - all records and tree sizes from AuditFirst on
 //
-// For any other hash, the reader calls the `archived` function to fetch the 256 leaves [from, to),
-// and verifies them against the tree. The reader returns ErrPruned if that function is nil, and
-// otherwise any error from the function or the verification.
+// For any other hash, the reader calls the `archived` function to fetch 256 leaves, and verifies
+// them against the tree. It returns an error if either step fails, or ErrPruned if `archived` is
+// nil.
 func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
 	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
 		err = readLog(s, func(l *auditlog.Reader) error {

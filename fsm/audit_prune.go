@@ -47,9 +47,9 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// maintainAuditLog runs at the end of each Raft entry. Whenever earlier entries have written enough
-// audit records to fill a block, it packs those records into one. It also deletes the blocks whose
-// records earlier entries have pruned.
+// maintainAuditLog runs at the end of each Raft entry. It packs audit records into a block once
+// there are enough to fill one, and deletes the blocks whose records are pruned. It considers only
+// the changes of earlier entries.
 func (t *tx) maintainAuditLog() {
 	before := marksOf(t.s)
 	dropTo := min(auditlog.BlockStart(before.First), before.InBlocks)
@@ -75,9 +75,9 @@ func (t *tx) maintainAuditLog() {
 	t.accept()
 }
 
-// dropBlocks deletes the blocks that hold the audit records [from, to), and the checkpoints in that
-// range. It keeps the checkpoints just before and after each change to the set of signing nodes,
-// along with the Merkle tree hashes needed to prove those checkpoints.
+// dropBlocks deletes the blocks that hold the audit records [from, to), and most checkpoints in
+// that range. The checkpoints just before and after each change of signing nodes are kept, along
+// with the Merkle tree hashes that prove them.
 func (t *tx) dropBlocks(from, to uint64) {
 	var retained []uint64
 	for _, seq := range t.s.trustChanges() {

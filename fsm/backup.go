@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// A backup is an export of the whole state (Export). The Raft log records that the backup was
-// created (Backup) and that it was read back (BackupVerified). A restore loads the export on one
-// node, which then bootstraps a new cluster from it (BootstrapRestored).
+// A backup is an export of the whole state (see Store.Export). The Backup command records that a
+// backup was created, and the BackupVerified command records that its file was read back. A restore
+// loads the backup on one node, which then starts a new cluster (see Store.BootstrapRestored).
 
 // These are the actions of the audit records for backups and restores. Apply itself writes the
 // Detail field of these records, because offline verifiers trust that field.
@@ -113,7 +113,8 @@ const restoreIDSize = 8
 
 // BootstrapParams holds the parameters of Store.BootstrapRestored.
 type BootstrapParams struct {
-	// the updated Cluster with its MAC; the last element of its Restored field must be this restore
+	// Cluster is the updated cluster object, with its MAC. The last element of Cluster.Restored
+	// must describe this restore.
 	Cluster Cluster
 	Member  Member // the new cluster's only member; must be approved and have a MAC
 	History uint64 // a new, nonzero ID for the event history, which makes watching clients resynchronize
@@ -209,7 +210,8 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	// Schedule a rotation of the root key, because the old cluster's nodes still hold shares that
 	// unlock it.
 	t.updateKeyRotation(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
-	// the restore discarded all node shares, so they no longer need rotating
+	// Cancel any pending rotation of the nodes' key shares, because the restore has discarded those
+	// shares.
 	t.finishKeyRotation(KeyNodeShares)
 	t.accept()
 
@@ -244,16 +246,16 @@ type Export struct {
 
 // ExportOptions reduces the load that an export puts on a running node. Both fields may be nil.
 type ExportOptions struct {
-	// this store's Raft snapshots; their file checksums are reused instead of recomputed
+	// Snapshots holds this store's Raft snapshots. The export reuses their file checksums.
 	Snapshots *snapshot.Store
-	// called before each file read; may block to throttle the export, or fail to abort it
+	// Pace is called before each file read. It can block to throttle the export, or return an error
+	// to abort it.
 	Pace func() error
 }
 
-// Export returns a consistent copy of the state, without blocking Apply. Only one export can be
-// open at a time: Export waits until the previous one is closed, so the caller must close the
-// result. It returns an error if the store is closed, and passes on errors from opts.Pace, Pebble
-// and the file system.
+// Export returns a consistent copy of the state, without blocking Apply. The caller must close the
+// result, because the next call to Export blocks until then. It returns an error if the store is
+// closed, and passes on errors from opts.Pace, Pebble and the file system.
 func (s *Store) Export(opts ExportOptions) (*Export, error) {
 	s.exporting.Lock()
 	dir := s.dir.Join(db.ExportDir)

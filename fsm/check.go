@@ -13,10 +13,11 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// Replicated calls visit for every replicated key and its value, in key order. Two stores at the
-// same index yield identical bytes. It leaves out the node-local data, namely the last applied
-// position and the Raft configuration. Key and value are valid only during the call. It returns the
-// first error of visit, or an error if the store is closed or unreadable.
+// Replicated calls the `visit` function for every replicated key and its value, in key order. Two
+// stores at the same Raft index yield identical bytes. Node-local data (the last applied position
+// and the Raft configuration) is skipped. The key and value are valid only until `visit` returns.
+// Replicated returns the first error from `visit`, or an error if the store is closed or
+// unreadable.
 func (s *Store) Replicated(visit func(key, value []byte) error) error {
 	d := s.acquire()
 	if d == nil {

@@ -44,9 +44,8 @@ type Signer struct {
 }
 
 // signerSet lists the nodes authorized to sign checkpoints. Its database key contains the audit
-// tree size from which the set applies, until the next set takes over. Old sets are never deleted.
-// To trust a checkpoint, a verifier needs the signers of the previous checkpoint, and the signers
-// may have changed many times in between.
+// tree size at which the set takes effect. Old sets are never deleted, because a verifier needs to
+// know who signed earlier checkpoints in order to trust later ones.
 type signerSet struct{ Signers []Signer }
 
 const (
@@ -164,12 +163,14 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps returns the numbers of the audit records, starting at the given number, at which a
-// member removal broke the chain of trust between checkpoints. The chain breaks when half or fewer
-// of the previous checkpoint's signers remain, so that no later checkpoint can authenticate the
-// removal. For example, one of two members was removed, or several were removed within a second. An
-// offline verifier must be told to trust these records explicitly. The records of disaster
-// recoveries need the same explicit trust, but are not included in the result.
+// SignerGaps returns the numbers of the audit records at which removing a member broke the chain of
+// trust between checkpoints. The search starts at record number `from`. An offline verifier must be
+// told to trust these records explicitly. Records of disaster recoveries also need explicit trust,
+// but are not returned.
+//
+// The chain breaks when at most half of the previous checkpoint's signers remain, because no later
+// checkpoint can then authenticate the removal. This happens if one of two members is removed, or
+// if several are removed within a second.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64
@@ -199,9 +200,9 @@ func (s *Store) SignerGaps(from uint64) []uint64 {
 	return gaps
 }
 
-// apply stores a checkpoint. If the checkpoint already exists, the signatures are merged. The root
-// hash is verified against the audit tree as it was before this Raft entry, because no node can
-// have signed a later tree.
+// apply stores a checkpoint, or merges its signatures into an existing one. The root hash is
+// checked against the audit tree from before the current Raft entry, because no node can have
+// signed a newer tree.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.auditSize || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
@@ -231,10 +232,9 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	return done()
 }
 
-// Most old checkpoints are deleted ("thinned out"). That is safe, because a later checkpoint covers
-// the same audit records. Only the evidence that the records already existed at the earlier time is
-// lost. Of the checkpoints older than thinAfter, the last one in each thinPeriod is kept, and so is
-// the last one in each range of thinRecords records.
+// Most checkpoints older than thinAfter are deleted ("thinned out"). One checkpoint is kept per
+// thinPeriod, and one per thinRecords audit records. Later checkpoints still cover the same
+// records, so only the proof of how early a record existed is lost.
 const (
 	thinAfter   = 24 * thinPeriod
 	thinPeriod  = 3_600_000 // one hour, in milliseconds

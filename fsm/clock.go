@@ -9,10 +9,11 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Cluster time is the replicated clock that determines all expiry. Each entry carries the leader's
-// clock and advances cluster time by at most MaxClockStep, so that one wrong clock cannot expire
-// everything. ClockJump advances it further, and ClockCorrect sets it back. Both require clock
-// readings from a majority of the voters, signed with their HSM keys.
+// Cluster time is the replicated clock that determines all expiry. Each Raft entry carries the
+// leader's clock and advances cluster time by at most MaxClockStep, so that one wrong clock cannot
+// expire everything. The ClockJump command makes a larger step, and ClockCorrect sets cluster time
+// back. Both commands need clock readings that a majority of the voters have signed with their HSM
+// keys.
 
 // Tick is an empty command that keeps cluster time advancing while the cluster is idle. Like any
 // other Raft entry, its entry also triggers the deletion of expired objects.
@@ -37,10 +38,10 @@ type ClockReading struct {
 	Signature []byte
 }
 
-// ClockState returns the value that protects clock readings against replay. It consists of the Raft
-// index of the last clock correction, followed by the current cluster time, as 8 big-endian bytes
-// each. A node signs this value together with its clock reading, and Apply accepts the reading only
-// while the value is unchanged. Once cluster time has moved, the same value never occurs again.
+// ClockState returns a value that prevents the replay of clock readings. A node signs the value
+// together with its reading, and Apply accepts the reading only while the value is still current.
+// The value is the Raft index of the last clock correction followed by the cluster time, as 8
+// big-endian bytes each. An earlier value never recurs.
 func (s *Store) ClockState() []byte {
 	// Read the last clock correction before reading the time. If a new correction happens between
 	// the two reads, the result is only out of date, which is harmless.
@@ -53,8 +54,7 @@ func clockState(corrected uint64, now int64) []byte {
 }
 
 // Message returns the bytes that the node signs for this reading. The `state` argument is the
-// node's Store.ClockState. It is empty if the reading is used only to compare clocks, and not to
-// change cluster time.
+// result of Store.ClockState, or empty for a reading that will not be used to change cluster time.
 func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	fields := [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))}
 	if len(state) > 0 {
@@ -110,7 +110,7 @@ const ObjClock = "clock"
 // clockMark records the last time that cluster time was set back. It is stored under ObjClock.
 // Times are Unix milliseconds.
 type clockMark struct {
-	// the highest value that cluster time had reached when it was set back, over all corrections
+	// Latest is the highest cluster time from which the clock was ever set back.
 	Latest    int64
 	Changed   uint64
 	Corrected int64 // the time to which the last correction set the clock
@@ -124,9 +124,9 @@ func (t *tx) lastCorrection() clockMark {
 	return clockMark{}
 }
 
-// oldestRequestTime returns the creation time of the oldest request whose result is guaranteed to
-// be still stored for deduplicating retries. It takes into account that results are deleted too
-// early while cluster time runs ahead.
+// oldestRequestTime returns the creation time of the oldest request whose retries can still be
+// detected. Detection needs the request's stored result. Results are deleted after
+// RequestRetention, or sooner if cluster time ran ahead.
 func (t *tx) oldestRequestTime() int64 {
 	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
@@ -188,9 +188,9 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// recheckEntryTime reconsiders a Raft entry whose proposed time was too far ahead. If the entry's
-// first command was a ClockJump that advanced cluster time far enough, the proposed time is now
-// accepted.
+// recheckEntryTime checks again whether the time proposed in the current Raft entry is too far
+// ahead. A ClockJump command at the start of the entry may have advanced cluster time enough to
+// accept the proposed time.
 func (t *tx) recheckEntryTime() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false
@@ -201,11 +201,12 @@ func (t *tx) recheckEntryTime() {
 // millis converts a duration to milliseconds.
 func millis[D ~int64](d D) int64 { return int64(d) / 1e6 }
 
-// Setting cluster time back must not revive anything that has expired. For stored credentials, it
-// is enough to delete the expired ones. Encrypted variables and login assertions can't be deleted,
-// because clients hold them. The cluster only records that they were revoked or used, and deletes
-// those records at expiry. So each pipeline and each assertion issuer remembers the latest time
-// reached (a high-water mark), and expiry is checked against that time too.
+// Setting cluster time back must not make anything valid again. Expired credentials that the
+// cluster stores are simply deleted first.
+//
+// Encrypted variables and login assertions are held by clients. The cluster records their
+// revocation or use only until they expire. To keep them expired, each pipeline and each assertion
+// issuer stores the highest time reached so far, and expiry is checked against that time too.
 
 // apply sets cluster time back. Like ClockJump, a ClockCorrect must be the first command in its
 // Raft entry.
@@ -243,8 +244,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	return done()
 }
 
-// dropExpiredCredentials deletes expired credentials, which are normally kept for a while to give
-// better error messages. Otherwise they would become valid again when cluster time is set back.
+// dropExpiredCredentials deletes expired credentials, so that they do not become valid again when
+// cluster time is set back. Normally they are kept for a while, to give better error messages.
 func (t *tx) dropExpiredCredentials() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
@@ -272,10 +273,9 @@ func (t *tx) dropExpiredCredentials() {
 	}
 }
 
-// dropFutureLogins revokes the tokens that were issued later than the corrected cluster time,
-// because they would stay valid longer than their TTL. It also deletes the consumers (processes
-// that use a secret) whose heartbeat has timed out. After the correction they would look alive
-// again, and secret rotations would wait for them.
+// dropFutureLogins revokes the tokens that were issued after the corrected cluster time, because
+// they would outlive their TTL. It also deletes timed-out consumers (processes that use a secret),
+// which would otherwise look alive again and delay secret rotations.
 func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -309,8 +309,9 @@ func (t *tx) requeueLeases(now int64) {
 	}
 }
 
-// KeyMark records the highest cluster time that one of a pipeline's keys has seen. It ensures that
-// expired variables encrypted to that key stay expired after cluster time is set back.
+// KeyMark records the highest cluster time reached during the lifetime of a pipeline key. If
+// cluster time is set back, the mark keeps expired variables that were encrypted to this key from
+// becoming valid again.
 type KeyMark struct {
 	ID []byte
 	// Latest is the highest cluster time during the key's lifetime, in Unix milliseconds. Encrypted
@@ -319,8 +320,8 @@ type KeyMark struct {
 	Ended  bool // true if the key itself had expired before cluster time was set back
 }
 
-// pipelineMark holds the KeyMarks of a pipeline's keys as of the last clock correction. They are
-// not stored in the Pipeline object, because that object has a MAC, which Apply cannot recompute.
+// pipelineMark holds the KeyMarks of a pipeline's keys as of the last clock correction. The marks
+// are stored outside the Pipeline object, because changing that object would invalidate its MAC.
 type pipelineMark struct{ Keys []KeyMark }
 
 func objPipelineMark(vault, name string) string { return "pipelinemark/" + vault + "/" + name }
@@ -358,9 +359,8 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark tracks, for one identity provider (issuer), the newest single-use assertion that has
-// been used to log in. Times are Unix milliseconds according to the issuer's clock, which may have
-// been wrong just like cluster time.
+// issuerMark tracks the newest single-use assertion from one identity provider (issuer) that has
+// been used to log in. Times are Unix milliseconds on the issuer's clock, which can also be wrong.
 type issuerMark struct {
 	Newest    int64 // latest issue time of any used assertion
 	Forgotten int64 // value of Newest at the last clock correction
@@ -384,9 +384,9 @@ func (t *tx) markIssuers() {
 	}
 }
 
-// admitAssertion records that a single-use assertion was used to log in. It returns false if the
-// login could be an undetectable replay. That is possible after cluster time was set back, because
-// the record of the first use may already have expired and been deleted.
+// admitAssertion records that a single-use assertion was used to log in. It returns false if a
+// replay cannot be ruled out. This happens after cluster time was set back, when the record of an
+// earlier use may already have expired.
 func (t *tx) admitAssertion(b *Login) bool {
 	clock, m := t.lastCorrection(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {

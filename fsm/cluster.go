@@ -14,21 +14,25 @@ type Cluster struct {
 	RootID          []byte // fingerprint that identifies the root key
 	MACGeneration   uint32
 	AuditGeneration uint32
-	// AuditPublicKey is the HPKE public key with which a sealed node, which has no other keys,
-	// encrypts the confidential part of audit records.
-	AuditPublicKey      []byte
-	CA                  []byte    // PEM certificate of the client CA
-	KeyHolderDeal       []byte    // public data of the key holders' shares: an encoded crypto/shares.Deal
-	KeyHolderKey        []byte    // HPKE public key derived from the seed that the key holders' shares reconstruct
+	// AuditPublicKey is the HPKE public key with which a sealed node encrypts the confidential
+	// fields of its audit records. A sealed node has no other key for this purpose.
+	AuditPublicKey []byte
+	CA             []byte // PEM certificate of the client CA
+	// public information about the key holders' Shamir shares, as an encoded shares.Deal
+	KeyHolderDeal []byte
+	// HPKE public key; the key holders' combined shares yield the seed of this key pair
+	KeyHolderKey        []byte
 	KeyHolderRoot       []byte    // root key, encrypted to KeyHolderKey
 	KeyHolderRecipients []string  // age recipients of the key holders, in share order
 	Restored            []Restore // every restore from a backup so far
 	MAC                 []byte
 
-	// number of the Deal with the nodes' active Shamir shares; if 0, only key holders can unseal
-	Deal         uint64
-	PendingDeal  uint64 // number of the Deal that is proposed but not yet committed; 0 if there is none
-	RetiredBelow uint64 // nodes may destroy the keys of their shares from any Deal with a lower number
+	// Deal is the number of the set of Shamir shares that the nodes currently hold. If Deal is 0,
+	// only key holders can unseal the cluster.
+	Deal uint64
+	// number of a set of shares that is proposed but not yet committed; 0 if there is none
+	PendingDeal  uint64
+	RetiredBelow uint64 // nodes may destroy the keys that protect any set of shares with a lower number
 	Changed      uint64
 }
 

@@ -17,16 +17,16 @@ const BodyFormat = 2
 // objectFormat is the format version of stored objects this build writes.
 const objectFormat = 2
 
-// UnknownFormatError means that data was written by another version of Hizo. Its field What names
-// the kind of data, and Got is the format number. A node cannot skip such data, because its state
-// would diverge from that of the other nodes.
+// UnknownFormatError means that data was written by another version of Hizo. A node cannot skip
+// such data, because its state would diverge from that of the other nodes. The `What` field names
+// the kind of data, and the `Got` field is the format number.
 type UnknownFormatError = format.UnknownError
 
 // ErrMalformed means that data is not a valid encoding.
 var ErrMalformed = format.ErrMalformed
 
-// bodySince returns the lowest cluster feature level at which the values in a command body are
-// allowed, or 0 if they need no particular level.
+// bodySince returns the minimum cluster feature level that the values in a command body require, or
+// 0 if there is no minimum.
 func bodySince(body Body) uint32 {
 	if join, ok := body.(*MemberJoin); ok { // all members must support the new member's signature algorithm
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
@@ -75,7 +75,7 @@ func DecodeEntry(data []byte) (Entry, error) {
 func EncodeCommand(c Command) []byte {
 	return writeCommand(&storedCommand{
 		Kind: c.Kind().Number, Principal: c.Principal, Request: c.Request, Fingerprint: c.Fingerprint, Term: c.Term,
-		Reads: c.Reads, Audits: c.Audits, Body: EncodeBody(c.Body),
+		Reads: c.Reads, Audits: c.Audits, Body: EncodeBody(c.Body), Attempt: c.Attempt,
 	})
 }
 
@@ -109,7 +109,7 @@ func decodeCommand(data []byte) (Command, *Kind, error) {
 	}
 	c := Command{
 		Principal: stored.Principal, Request: stored.Request, Fingerprint: stored.Fingerprint, Term: stored.Term,
-		Reads: stored.Reads, Audits: stored.Audits,
+		Reads: stored.Reads, Audits: stored.Audits, Attempt: stored.Attempt,
 	}
 	var err error
 	c.Body, err = kind.decodeBody(stored.Body)

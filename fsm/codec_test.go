@@ -17,7 +17,7 @@ func commandSamples() []storedCommand {
 		{},
 		{Kind: 10, Principal: "user/alice", Request: [16]byte{1, 2, 3}, Fingerprint: []byte{}, Term: 1 << 40},
 		{
-			Kind: 11, Principal: long, Fingerprint: []byte("f"), Term: 200,
+			Kind: 11, Principal: long, Fingerprint: []byte("f"), Term: 200, Attempt: 1 << 50,
 			Reads: []Read{{"a", 0}, {long, 127}, {strings.Repeat("y", 40), 128}, {"b", 1 << 16}, {"c", 1 << 63}},
 			Audits: []Audit{
 				{}, {

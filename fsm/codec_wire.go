@@ -5,9 +5,9 @@ import (
 	"math"
 )
 
-// This file has hand-written msgpack codecs for Entry, Command and ReadVersions. Every node decodes
-// every command, and the reflection-based msgpack library would take half the time of Apply. Tests
-// compare the output byte for byte with the library's. Unexpected input falls back to the library.
+// This file has hand-written msgpack codecs for Entry, Command and ReadVersions. They exist for
+// speed: the reflection-based msgpack library would account for half of the time spent in Apply.
+// Unexpected input falls back to the library. Tests check that both produce the same bytes.
 
 // wireReader reads msgpack. On unexpected input it sets ok to false and stops reading.
 type wireReader struct {
@@ -164,7 +164,7 @@ func readEntry(data []byte, e *Entry) bool {
 // readCommand reads a command. Its byte slices share memory with data.
 func readCommand(data []byte, c *storedCommand) bool {
 	r := newWireReader(data)
-	r.fields(8)
+	r.fields(9)
 	c.Kind = uint16(r.uint(math.MaxUint16))
 	c.Principal = r.string()
 	id := r.bytes()
@@ -188,6 +188,7 @@ func readCommand(data []byte, c *storedCommand) bool {
 		}
 	}
 	c.Body = r.bytes()
+	c.Attempt = r.uint(math.MaxUint64)
 	return r.end()
 }
 
@@ -310,7 +311,7 @@ func writeCommand(c *storedCommand) []byte {
 		size += 96 + len(c.Audits[i].Resource) + len(c.Audits[i].Detail) + len(c.Audits[i].Private)
 	}
 	w := wireWriter(make([]byte, 0, size))
-	w = append(w, CommandFormat).array(8).uint(uint64(c.Kind)).string(c.Principal).bytes(c.Request[:]).
+	w = append(w, CommandFormat).array(9).uint(uint64(c.Kind)).string(c.Principal).bytes(c.Request[:]).
 		bytes(c.Fingerprint).uint(c.Term)
 	if c.Reads == nil {
 		w = append(w, 0xc0)
@@ -330,7 +331,7 @@ func writeCommand(c *storedCommand) []byte {
 				string(a.Detail).uint(uint64(a.Count)).uint(uint64(a.Generation)).bytes(a.Private)
 		}
 	}
-	return w.bytes(c.Body)
+	return w.bytes(c.Body).uint(c.Attempt)
 }
 
 func writeReadVersions(b *ReadVersions) []byte {

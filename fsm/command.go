@@ -28,6 +28,9 @@ type Command struct {
 	// audit records to write; a ReadVersions command has one for each secret it reads, in order
 	Audits []Audit
 	Body   Body // the operation; if nil, the command only writes its audit records
+	// Attempt increases with each retry of a request. If Kind.NoReplay is set for this command,
+	// Apply rejects an attempt that arrives after a later attempt.
+	Attempt uint64
 }
 
 // storedCommand is the wire form of a Command.
@@ -40,6 +43,7 @@ type storedCommand struct {
 	Reads       []Read
 	Audits      []Audit
 	Body        []byte // encoded body, starting with its own format byte
+	Attempt     uint64
 }
 
 // Read names an object that was read to build a command. Index is the Raft index of the object's
@@ -68,8 +72,8 @@ type Audit struct {
 	Policies []string // policies that determined the decision
 	Detail   string   // human-readable details, such as a new member's public key; never contains a secret
 	Count    uint32   // number of attempts that this record represents; 0 means 1
-	// generation of the key that encrypted Private; 0 if Private is empty or encrypted to the audit
-	// public key
+	// generation of the key that encrypted the Private field; 0 if the field is empty or was
+	// encrypted to Cluster.AuditPublicKey
 	Generation uint32
 	Private    []byte // encrypted part: the client's address, claims, reason and request ID
 }
@@ -107,7 +111,8 @@ const (
 	CodeInitialized Code = 19
 	CodeLimit       Code = 20
 	CodeRotating    Code = 21 // a rotation of the secret is in progress
-	// the command needs a higher feature level than the cluster has or a member supports
+	// the command needs a feature level above the cluster's, or a level that some member does not
+	// support
 	CodeLevel Code = 22
 )
 

@@ -5,15 +5,16 @@ import (
 	"strings"
 )
 
-// A consumer is a running process that reports which secret versions it uses. A rotation can wait
-// for consumers, so that the old value is retired only when it is no longer in use. A consumer
-// without a heartbeat within its TTL is stale, and rotations do not wait for it.
+// A consumer is a running process that reports which secret versions it uses. A secret rotation can
+// keep the old value valid until no consumer uses it. A consumer that sends no heartbeat within its
+// TTL is stale, and rotations do not wait for stale consumers.
 //
 // The database stores these keys:
 //
-//	consumer/ PRINCIPAL / ID                   consumer: what it uses
-//	using/ VAULT / PATH NUL PRINCIPAL / ID     marker: finds the consumers of a secret
-//	consumers, consumers/ PRINCIPAL            consumerCount: of all, of one principal
+//	consumer/ PRINCIPAL / ID                 a consumer and the secrets that it uses
+//	using/ VAULT / PATH NUL PRINCIPAL / ID   index entry for finding the consumers of a secret
+//	consumers                                total number of consumers
+//	consumers/ PRINCIPAL                     number of consumers of one principal
 //
 // A stale consumer remains visible for ConsumerRetention, and is then deleted with its index
 // entries.
@@ -129,9 +130,9 @@ func (s *Store) Consumers(vault, path string) []Consumer {
 	return list
 }
 
-// VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, sorted by
-// path, principal and ID. It returns at most limit consumers, and a cursor to pass as the `after`
-// argument of the next call. The cursor is "" for the first call and after the last page.
+// VaultConsumers returns up to `limit` consumers of the vault's secrets whose paths begin with
+// `prefix`, sorted by path, principal and ID. For the first page, pass "" as `after`. For each
+// further page, pass the previous `next` result, which is "" after the last page.
 func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Consumer, next string) {
 	root, from := prefixUsing+vault+"/", ""
 	if after != "" {
@@ -207,7 +208,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 }
 
 // preserveSince keeps Use.Since from being reset when a consumer reports the same version again. It
-// returns the previous Use of the secret if that has the same version, and otherwise the new Use.
+// returns the element of `before` that has the same secret and version as `now`, or `now` itself if
+// there is none.
 func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -243,8 +245,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded returns a successful outcome that lists the secret version of each Use, in order,
-// for the audit records.
+// usesRecorded returns a successful outcome that passes the version of each Use, in order, to the
+// command's audit records.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {

@@ -19,10 +19,13 @@ type SecretID struct {
 	Revocations uint64
 	Changed     uint64
 
-	// The following fields are for a multi-use secret ID, which leaves UsedRequest, UsedClient and
-	// UsedToken empty. Instead, each token issued for it refers back to it with ClaimSecretID.
+	// Uses and Logins apply only to a multi-use secret ID. A multi-use secret ID leaves
+	// UsedRequest, UsedClient and UsedToken empty, and its tokens are linked to it by the
+	// ClaimSecretID claim.
 	Uses   uint32 // maximum number of logins; 0 for a single-use secret ID
 	Logins uint32 // number of logins so far; set by Apply
+
+	Replaced uint64 // set by Apply: Command.Attempt of the last login that replaced the token
 }
 
 // Spent reports whether the secret ID has no logins left.
@@ -108,18 +111,18 @@ const (
 func objOrigin(object string) string { return prefixOrigin + object }
 
 // ClaimCertificate names the claim that links a token to the client certificate used to log in, so
-// that revoking the certificate revokes the token. Such a token has no other claim. The claim's
-// value is the hash of the certificate's key, in hex. The token's BindingEpoch is the certificate's
-// Origin.Epoch.
+// that revoking the certificate revokes the token. The claim's value is the hash of the
+// certificate's key, in hex. A certificate token has no other claim, and its BindingEpoch is the
+// certificate's Origin.Epoch.
 const ClaimCertificate = "certificate"
 
 // ClaimSecretID names the claim that links a token to the multi-use secret ID used to log in, so
-// that revoking the secret ID revokes the token. Such a token has no other claim. The claim's value
-// is the hash of the secret ID, in hex.
+// that revoking the secret ID revokes the token. The claim's value is the hash of the secret ID, in
+// hex. A token with this claim has no other claims.
 const ClaimSecretID = "secret-id"
 
-// secretIDValid reports whether the multi-use secret ID that a token was issued for still exists.
-// It returns true for all other kinds of tokens.
+// secretIDValid returns false if the token was issued for a multi-use secret ID that no longer
+// exists. It returns true for all other tokens.
 func secretIDValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
 		return true

@@ -25,9 +25,9 @@ func (o *Deal) changed() uint64 { return o.Changed }
 // be pending at a time.
 type DealPropose struct{ Deal Deal }
 
-// DealCommit activates the pending deal (set of Shamir shares). A majority of the deal's members
-// must have proven that they hold their shares. At least threshold+1 proofs are also required, so
-// that enough shares remain if one node is lost.
+// DealCommit activates the pending deal (set of Shamir shares). Provers lists the members that have
+// proven that they hold their shares. The provers must be a majority of the deal's members. Their
+// number must also exceed Deal.Threshold, so that enough shares remain if one node is lost.
 type DealCommit struct {
 	Number  uint64
 	Provers []string
@@ -36,8 +36,8 @@ type DealCommit struct {
 // DealAbort discards the pending deal (set of Shamir shares).
 type DealAbort struct{ Number uint64 }
 
-// DealRetire records that the active set of Shamir shares is known to every node in Deal.Provers,
-// so the shares of older sets can be destroyed.
+// DealRetire records that every node in Deal.Provers knows which deal (set of Shamir shares) is
+// active. The shares of older deals can then be destroyed.
 type DealRetire struct{ Number uint64 }
 
 // ShareRelease records that one node (Holder) is about to send its Shamir share to another node
@@ -46,7 +46,7 @@ type ShareRelease struct {
 	Deal   uint64
 	Holder string
 	Node   string
-	Nonce  []byte // random value that lets the Holder node recognize this command once it is committed
+	Nonce  []byte // random value by which the sending node recognizes its own command in the Raft log
 }
 
 const prefixDeal = "deal/"
@@ -70,8 +70,8 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return reject(CodeInvalid)
 	}
-	// The shares must be for the current root key or for the next one. RootKeyRotate activates the
-	// next root key together with its shares.
+	// The shares must be for the current root key or the next root key. In the second case, the
+	// RootKeyRotate command activates the key and its shares together.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}
@@ -163,8 +163,8 @@ func (b *ShareRelease) apply(t *tx) outcome {
 	return done()
 }
 
-// checkDeals checks that the active and pending Deal objects named in Cluster exist, and that there
-// is no newer Deal.
+// checkDeals checks that Cluster.Deal and Cluster.PendingDeal refer to stored Deal objects, and
+// that no newer Deal is stored.
 func (v *verifier) checkDeals() {
 	cluster := find[Cluster](v, ObjCluster)
 	if cluster == nil {

@@ -92,10 +92,10 @@ func (s *Store) EventsEnd() Cursor {
 
 func (s *Store) eventsEnd() Cursor { return Cursor{s.history, s.position.Index, math.MaxUint32} }
 
-// Events returns up to limit events after the given cursor, and the cursor for the next call. The
-// `ok` result is false if those events are no longer available: the cursor is older than the last
-// MaxEvents events, or belongs to another event history (as after a restore). If the cursor is
-// ahead of this node, Events returns no events and the same cursor.
+// Events returns up to `limit` events after the given cursor, and the cursor for the next call. The
+// `ok` result is false if the cursor is older than the last MaxEvents events, or dates from before
+// a restore. If this node has not reached the cursor yet, Events returns no events and the same
+// cursor.
 func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok bool) {
 	s.mu.RLock()
 	end := s.eventsEnd()
@@ -146,7 +146,8 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 
 // emit stages an event. The event is stored only if the command being applied succeeds.
 func (t *tx) emit(e Event) {
-	// Copy the strings. They share memory with the Raft log record, and would keep all of it alive.
+	// Copy the strings, because they point into the Raft log record and would keep the whole record
+	// from being garbage collected.
 	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path)
 	t.stagedEvents = append(t.stagedEvents, e)
 }

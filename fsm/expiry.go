@@ -8,14 +8,13 @@ import (
 
 // sweepLimit returns how many expired objects Apply may delete after a Raft entry with the given
 // number of records. The limit grows with the number of records, so that deletion keeps up with
-// insertion. Objects are deleted oldest first. Expiry is based on the replicated cluster time, so
-// all nodes delete the same objects at the same Raft index.
+// insertion.
 
 func sweepLimit(records int) int { return 64 + 2*records }
 
-// sweeps holds the start positions of the scans for expired objects. With these positions, Apply
-// can skip a scan when nothing has expired, and avoids iterating over the tombstones of deleted
-// keys. A position may be earlier than necessary, which only makes the scan slower.
+// sweeps holds the positions at which the next scans for expired objects start. The positions let
+// Apply skip a scan when nothing has expired, and skip the tombstones of deleted keys. A position
+// that is too early only makes the scan slower.
 type sweeps struct {
 	expiry, requests int64  // cluster times in Unix milliseconds
 	lease            string // database key at which the scan of "leasedue/" starts
@@ -34,8 +33,8 @@ func (t *tx) setExpiry(at int64, object string) {
 // clearExpiry cancels the deletion that setExpiry scheduled with the same arguments.
 func (t *tx) clearExpiry(at int64, object string) { t.del(objExpiry(at, object)) }
 
-// sweep deletes up to limit expired objects. It also deletes up to limit expired results that were
-// stored to deduplicate retried requests.
+// sweep deletes expired objects, and the expired results that were stored to detect retried
+// requests. The `limit` argument applies to each of the two groups separately.
 func (t *tx) sweep(limit int) {
 	if t.s.sweeps.expiry <= t.time {
 		t.s.sweeps.expiry = t.sweepKeys(prefixExpiry, t.s.sweeps.expiry, 8, t.time, limit, func(key string) {
@@ -64,9 +63,9 @@ func (t *tx) dropExpired(name string) {
 	}
 }
 
-// sweepKeys deletes up to limit committed keys whose time is at or before the `until` argument, and
-// calls drop for each. A key consists of the prefix, a big-endian time of the given width in bytes,
-// and a suffix. sweepKeys returns a lower bound on the times of the remaining keys.
+// sweepKeys deletes up to `limit` committed keys whose time is at or before `until`, and calls
+// `drop` for each key. A key consists of `prefix`, a big-endian time of `width` bytes, and a
+// suffix. The result is a lower bound on the times of the remaining keys.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {

@@ -78,7 +78,11 @@ func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 			w.t.Errorf("code %d wrote %d leaves", r.Code, leaves)
 		}
 	default:
-		if leaves != uint64(len(c.Audits)) {
+		want := len(c.Audits)
+		if c.Kind().OneRecord {
+			want = min(want, 1)
+		}
+		if leaves != uint64(want) {
 			w.t.Errorf("%d leaves for %d audits", leaves, len(c.Audits))
 		}
 		for i := range leaves {

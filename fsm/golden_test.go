@@ -21,8 +21,8 @@ var update = flag.Bool("update", false, "add formats that are new to the golden 
 // value is the field's name, so a renamed field needs an entry here with its old name.
 var goldenText = map[string]string{"RPID": "Site"}
 
-// fill recursively sets every field of v to a nonzero value that differs from the neighboring
-// fields.
+// fill recursively sets every exported field of v to a nonzero value that differs from the
+// neighboring fields.
 func fill(v reflect.Value, path string, n *int) {
 	*n++
 	switch v.Kind() {
@@ -33,8 +33,9 @@ func fill(v reflect.Value, path string, n *int) {
 		fill(v.Elem(), path, n)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			name := v.Type().Field(i).Name
-			fill(v.Field(i), cmp.Or(goldenText[name], name), n)
+			if field := v.Type().Field(i); field.IsExported() {
+				fill(v.Field(i), cmp.Or(goldenText[field.Name], field.Name), n)
+			}
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
@@ -122,6 +123,9 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 	}
 	add("scope/claim", []byte(ClaimScope(Claim{Name: "Name", Value: "Value"})), nil, nil)
 	leaf := *filled(&AuditRecord{})
+	leaf.PartNumber = 0 // not stored
+	add("leaf/parts", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
+	leaf.Parts = nil
 	add("leaf", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
 	add("position", Position{1, 2, 3}.encode(), nil, nil)
 	m := snapshot.Manifest{Cluster: [16]byte{1}, Index: 5, Term: 2, Files: []snapshot.File{
@@ -221,7 +225,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Member":  "PeerAddr ClientAddr Joined ClientCert MAC Level Changed",
 		"Vault":   "Generation Created MAC Changed", "User": "Created MAC Changed", "Workload": "Created MAC Changed",
 		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed",
-		"SecretID":   "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
+		"SecretID":   "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins Replaced",
 		"Enrollment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed",
 		"Certificate": "MAC Revocations Changed",
 		"Pipeline":    "Created MAC Changed", "PipelineUser": "MAC Changed",

@@ -123,8 +123,9 @@ func (b *UserPut) apply(t *tx) outcome {
 	case b.Update && have == nil:
 		return reject(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
-		// Only the PrincipalDisable command may change Disabled, because only that command revokes
-		// the user's credentials and protects the last SecurityEngineer from being disabled.
+		// Reject a change to Disabled, which needs the PrincipalDisable command. Only
+		// PrincipalDisable revokes the user's credentials and ensures that one SecurityEngineer
+		// stays enabled.
 		return reject(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created

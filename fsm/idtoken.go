@@ -65,8 +65,8 @@ func (s *Store) IDProvider() (IDProvider, bool) {
 }
 
 // IDAudiences returns the ID token audiences of a pipeline. The caller may modify the list. The
-// Vault and Pipeline fields of the result are set from the arguments, not from the stored object.
-// That way, an object that was copied on disk from another pipeline fails MAC verification.
+// result's Vault and Pipeline fields come from the arguments. An object copied from another
+// pipeline therefore fails MAC verification.
 func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
 	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)

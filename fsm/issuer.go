@@ -45,7 +45,8 @@ type Issuer struct {
 	Created int64
 	MAC     []byte
 
-	// a Raft index, set by Apply; a token is valid only while its IssuerEpoch equals this value
+	// Epoch is a Raft index that Apply sets. A token obtained through this issuer is valid only
+	// while Token.IssuerEpoch equals Epoch.
 	Epoch   uint64
 	Changed uint64
 }
@@ -64,7 +65,8 @@ type ClaimBinding struct {
 	Created   int64
 	MAC       []byte
 
-	// a Raft index, set by Apply; a token is valid only while its BindingEpoch equals this value
+	// Epoch is a Raft index that Apply sets. A token obtained through this binding is valid only
+	// while Token.BindingEpoch equals Epoch.
 	Epoch   uint64
 	Changed uint64
 }
@@ -169,7 +171,8 @@ func (b *IssuerPut) apply(t *tx) outcome {
 	issuers := all[Issuer](t, ObjIssuer(""))
 	for _, other := range issuers {
 		if other.Name != i.Name && other.URL == i.URL {
-			// URLs must be unique, because the URL selects the keys that verify a login
+			// Each issuer needs a unique URL, because a login finds its issuer's public keys by
+			// URL.
 			return reject(CodeExists)
 		}
 	}
@@ -220,9 +223,9 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingValid reports whether the issuer and claim binding that a token came from still exist,
-// with the same Epoch values as at login. It does not detect changes to the binding's conditions.
-// The node that handles a request checks the conditions, by evaluating the token's claims again.
+// bindingValid reports whether the issuer and claim binding used to obtain a token still exist,
+// with unchanged Epoch values. The token's claims are not checked here, but by the node that
+// handles each request.
 func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
@@ -255,6 +258,9 @@ func (t *tx) checkFederated(b *Login) outcome {
 		ObjClaimBinding(token.Binding)); token.MaxExpires > token.Issued+binding.MaxTTL {
 		return reject(CodeInvalid)
 	}
+	if b.AssertionExpires != 0 && b.AssertionExpires <= t.time {
+		return reject(CodeExpired)
+	}
 	if !find[Issuer](t, ObjIssuer(token.Issuer)).Once {
 		return done()
 	}
@@ -279,9 +285,9 @@ func (t *tx) checkFederated(b *Login) outcome {
 	return out
 }
 
-// historyLostUntil returns the cluster time of the most recent restore from a backup or cluster
-// recovery. Both operations lose the end of the Raft log, so a single-use assertion may have been
-// used before that time without leaving a record.
+// historyLostUntil returns the cluster time of the most recent restore from a backup or disaster
+// recovery. Both operations lose the newest Raft log entries, so records of events before that time
+// may be missing.
 func (t *tx) historyLostUntil() (until int64) {
 	if c := t.cluster(); c != nil && len(c.Restored) > 0 {
 		until = c.Restored[len(c.Restored)-1].Time

@@ -112,8 +112,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// updateKeyCounts updates the usage counters of a key generation. It does not update the Changed
-// field, because the key material stays the same.
+// updateKeyCounts updates the usage counters of a key generation. WrappedKey.Changed is left as it
+// is, because the key material stays the same.
 func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {
@@ -123,8 +123,9 @@ func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*Wra
 	}
 }
 
-// checkKeys verifies that each data key is wrapped by an existing key generation, and is included
-// in that generation's Live count. It also verifies that the newest generation of each key exists.
+// checkKeys verifies that each secret's data key is encrypted under an existing key generation, and
+// is counted in that generation's WrappedKey.Live. It also verifies that the newest generation of
+// each key exists.
 func (v *verifier) checkKeys() {
 	live := make(map[string]uint64)
 	for name, o := range v.objects {

@@ -46,9 +46,9 @@ type KeySchedule struct {
 	Next   int64
 }
 
-// KeyRotationBegin requests a key rotation. If Done is set, it instead marks the rotation as
-// finished. Some rotations do not need Done, because another command, such as RootKeyRotate,
-// finishes them.
+// KeyRotationBegin requests a key rotation. If the Done field is set, the command marks the
+// rotation as finished instead. Some rotations are finished by other commands, such as
+// RootKeyRotate.
 type KeyRotationBegin struct {
 	Name string
 	Next int64 // time of the next scheduled rotation; 0 keeps the stored time
@@ -56,13 +56,13 @@ type KeyRotationBegin struct {
 	Done bool
 }
 
-// RootKeyRotate activates a new root key. The Keys field must hold every key generation in the
-// state, encrypted under the new root key. Otherwise the result is CodeSuperseded. As an exception,
-// old generations of vault keys that no longer wrap any data key may be omitted, and are then
-// deleted. Keys may also hold new generations, which become current.
+// RootKeyRotate activates a new root key. The Keys field must hold every stored key generation,
+// re-encrypted under the new root key. Otherwise the command fails with CodeSuperseded. As an
+// exception, old and unused generations of vault keys may be omitted, which deletes them. Any new
+// generations in Keys become current.
 //
-// If Deal is not 0, it identifies a pending set of the nodes' Shamir shares for the new root key,
-// and the command activates that set. If Deal is 0, no node holds a share afterward.
+// The command also activates the nodes' Shamir shares of the new root key. The Deal field is the
+// number of that pending set of shares. If Deal is 0, no node holds a share afterward.
 type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
@@ -81,8 +81,8 @@ type KeyRewrap struct {
 	Items      []RewrappedKey
 }
 
-// RewrappedKey is the rewrapped data key of one secret version. From is the key generation that
-// wrapped it before.
+// RewrappedKey is the re-encrypted data key of one secret version. The `From` field is the
+// generation of the vault key that previously encrypted the data key.
 type RewrappedKey struct {
 	Path       string
 	Version    uint32
@@ -116,9 +116,9 @@ type StaleData struct {
 	Data    EncryptedValue // the Ciphertext field is left empty
 }
 
-// StaleData lists up to limit secret versions in a vault whose data keys are wrapped by a
-// generation older than the given one. Pass "" as the cursor for the first page, and the returned
-// cursor for each later page. The returned cursor is "" after the last page.
+// StaleData lists up to `limit` secret versions whose data keys are encrypted under a generation of
+// the vault's key lower than `below`. For the first page, pass "" as the cursor. For each further
+// page, pass the previous `last` result, which is "" after the last page.
 func (s *Store) StaleData(vault string, below uint32, cursor string, limit int) (list []StaleData, last string) {
 	prefix := prefixData + vault + "/"
 	from := prefix
@@ -197,9 +197,9 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRotateKey reports whether the named keys can be rotated now. Other nodes can obtain a new root
-// key only through Shamir shares. If the nodes hold no shares (Cluster.Deal is 0), the root key can
-// be rotated only in a single-node cluster.
+// canRotateKey reports whether the named keys can be rotated now. A new root key reaches the other
+// nodes only through Shamir shares, so rotating it requires either shares (Cluster.Deal != 0) or a
+// single-node cluster.
 func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:

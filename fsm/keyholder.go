@@ -10,8 +10,8 @@ import (
 // cluster. A proposed set takes effect once enough key holders have confirmed that they can decrypt
 // their shares. Until then, the old set stays valid.
 type KeyHolderSet struct {
-	Deal       []byte // public data of the key holders' shares: an encoded crypto/shares.Deal
-	Key        []byte // HPKE public key derived from the seed that the key holders' shares reconstruct
+	Deal       []byte // public information about the key holders' Shamir shares, as an encoded shares.Deal
+	Key        []byte // HPKE public key; the key holders' combined shares yield the seed of this key pair
 	Recipients []string
 	Threshold  int
 	Files      [][]byte // one age-encrypted file per key holder, containing the share and a confirmation code
@@ -145,8 +145,8 @@ func (b *KeyHoldersConfirm) apply(t *tx) outcome {
 	return reject(CodeNotFound)
 }
 
-// apply activates the set and requests a root key rotation, because the old shares can still unlock
-// the current root key.
+// apply activates the new set of key shares. It also requests a root key rotation, because the old
+// shares can still unlock the current root key.
 func (b *KeyHoldersCommit) apply(t *tx) outcome {
 	have := find[KeyHolderSet](t, ObjKeyHoldersNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {

@@ -5,9 +5,8 @@ import (
 	"reflect"
 )
 
-// Body is the operation that a command performs. Each implementation is one kind of command. Its
-// apply method contains the logic, and its entry in the kinds table (see Kind) describes its other
-// properties.
+// Body is the operation that a command performs. There is one implementation for each type of
+// command. The type's other properties are listed in the `kinds` table; see Kind.
 type Body interface {
 	// apply validates the command against the state in t, and stages the command's changes. The
 	// changes take effect only if the result is CodeOK.
@@ -22,14 +21,17 @@ type Kind struct {
 
 	Unaudited bool // the command is not audited, because it reveals no secret and grants no access
 	NoDedup   bool // retries are not deduplicated, because the command is idempotent
-	// NoReplay means that a retry is applied again instead of returning the stored result. It is
-	// set for commands whose response contains a token or password. Those values are not stored, so
-	// the first response cannot be repeated.
+	// NoReplay means that a retry is applied again instead of returning the stored result. NoReplay
+	// is set for commands that return a token or password, because the cluster does not store these
+	// values.
 	NoReplay    bool
-	WhileSealed bool   // allowed while the cluster is sealed
-	Keyless     bool   // may be proposed by a sealed leader, which has no keys to compute or verify MACs
-	Routine     bool   // the command is frequent, and does not wake background tasks; see Store.Notable
-	Action      string // if set, Apply itself writes the audit record, using this reserved action name
+	WhileSealed bool // allowed while the cluster is sealed
+	Keyless     bool // may be proposed by a sealed leader, which has no keys to compute or verify MACs
+	// the command is frequent, so it does not notify background tasks of a change; see
+	// Store.Notable
+	Routine   bool
+	OneRecord bool   // the command's audit records are merged into a single record
+	Action    string // if set, Apply itself writes the audit record, using this reserved action name
 }
 
 // kinds is the table of commands. To add a command, define a type with an apply method and list it
@@ -91,6 +93,7 @@ var kinds = []Kind{
 	{Number: 103, Body: &Injection{}, Routine: true, NoDedup: true},
 	{Number: 104, Body: &Delivery{}, Routine: true, NoDedup: true},
 	{Number: 105, Body: &PipelineUsersSet{}},
+	{Number: 106, Body: &Start{}, Routine: true, NoReplay: true, OneRecord: true},
 	{Number: 110, Body: &IssuerPut{}},
 	{Number: 111, Body: &IssuerDelete{}},
 	{Number: 112, Body: &ClaimBindingPut{}},

@@ -47,10 +47,10 @@ const (
 	MaxLeaseBatch   = 128         // maximum leases changed by one command
 	MaxLeaseOptions = 64          // maximum options per role
 	MaxRoleLeases   = 1_000_000   // upper bound of LeaseRole.Limit
-	LeaseDeadline = time.Minute // maximum time allowed between LeaseCreate and LeaseActivate
-	// LeaseSecondDropDelay applies to leases that were never activated. A delayed request could
-	// still create such a lease's database user, so the user is dropped a second time, this long
-	// after Lease.Deadline.
+	LeaseDeadline   = time.Minute // maximum time allowed between LeaseCreate and LeaseActivate
+	// LeaseSecondDropDelay applies to leases that were never activated. Their database user is
+	// dropped a second time, this long after Lease.Deadline, because a delayed request could create
+	// the user after the first drop.
 	LeaseSecondDropDelay = 5 * time.Minute
 
 	LeaseTries          = 12 // failed attempts to drop a database user before the lease is marked irrevocable
@@ -67,7 +67,7 @@ type LeaseRole struct {
 	// random ID that changes whenever the role is updated; each lease refers to one revision
 	Revision [16]byte
 	Target   string // "postgresql", "mariadb" or "redis"
-	// database server, such as "postgresql db.example:5432"; each has its own revocation queue
+	// address of the database server, such as "postgresql db.example:5432"
 	Server string
 	Config TargetOptions // settings for the database server
 	// AdminVault and AdminPath locate the secret with the credentials for creating users
@@ -147,9 +147,8 @@ type LeaseRolePut struct{ Role LeaseRole }
 type LeaseRoleDelete struct{ Vault, Name string }
 
 // LeaseCreate creates a lease. A retry with the same request ID revokes the first lease and creates
-// another, because the response with the first password may have been lost. The retry uses a new
-// database user, because a delayed call from the first attempt could otherwise overwrite the new
-// password.
+// a new one, because the client may not have received the first password. The new lease uses a
+// different database user, so that a delayed first attempt cannot overwrite the new password.
 type LeaseCreate struct{ Lease Lease }
 
 // LeaseActivate marks a lease as active, so that its password can be returned to the caller. The
@@ -197,8 +196,8 @@ func (l *Lease) scopes() []string {
 // MACDomain implements MACed.
 func (LeaseRole) MACDomain() string { return "hizo/mac/leaserole/1" }
 
-// MACBody implements MACed. It covers the whole role, which determines where the admin credentials
-// are sent and how they are used.
+// MACBody implements MACed. It covers the whole role, because the role determines where the
+// database admin credentials are sent and how they are used.
 func (r LeaseRole) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Name).bytes(r.Revision[:]).text(r.Target).text(r.Server).options(r.Config).
 		text(r.AdminVault).text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
@@ -284,10 +283,12 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 // Lease returns the lease with the given ID, and whether it exists.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
-// Leases lists up to limit leases in a scope, in order of creation. The `of` argument is the kind
-// of scope, such as LeasesOfRole, and `name` identifies the scope, such as "VAULT/NAME". If `of` is
-// empty, Leases lists all leases by ID. Pass "" as the cursor for the first page, and the returned
-// cursor for each later page. The returned cursor is "" after the last page.
+// Leases lists up to `limit` leases of one group, in order of creation. The `of` argument is the
+// kind of group, such as LeasesOfRole, and `name` identifies the group, such as "VAULT/NAME". If
+// `of` is empty, all leases are listed, sorted by ID.
+//
+// Pass "" as the cursor for the first page, and the returned cursor for each later page. The
+// returned cursor is "" after the last page.
 func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next string) {
 	prefix := prefixLease
 	if of != "" {
@@ -302,8 +303,9 @@ func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, nex
 	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists up to limit leases whose users are due to be dropped from the given database
-// server by the given cluster time, earliest first. Pagination works as in Store.Leases.
+// LeaseQueue lists up to limit leases from a database server's revocation queue, earliest first. It
+// includes only leases that are due by the cluster time `until`. Pagination works as in
+// Store.Leases.
 func (s *Store) LeaseQueue(server string, until int64, cursor string, limit int) (leases []Lease, next string) {
 	prefix := leaseQueueOf(server)
 	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
@@ -385,8 +387,9 @@ func (s *Store) LeaseServers() map[string]int64 {
 	}
 }
 
-// LeasesDue returns the cluster time at which the next LeaseSweep is needed, or 0 if one is needed
-// now. The time may be earlier than necessary. It returns false if no lease can become due.
+// LeasesDue returns the cluster time at which the next LeaseSweep command is needed, or 0 if it is
+// needed now. The time may be earlier than necessary. The second result is false if no lease is
+// waiting to expire or to be swept.
 func (s *Store) LeasesDue() (int64, bool) {
 	if _, marked := s.first(prefixLeaseMark, ""); marked {
 		return 0, true

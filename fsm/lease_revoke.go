@@ -25,10 +25,9 @@ const (
 	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME
 )
 
-// LoginScope returns the scope name that groups the leases of one login (see LeasesOfLogin). A job
-// that authenticates through an external identity provider logs in repeatedly, and gets a new token
-// each time. Such tokens therefore share a scope if they have the same principal, issuer and
-// claims. Every other token has its own scope.
+// LoginScope returns the name that groups the leases of one login (see LeasesOfLogin). Normally
+// each token forms its own group. Tokens from logins through an external identity provider share a
+// group if their principal, issuer and claims are equal, because one job may log in many times.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
@@ -51,9 +50,11 @@ func leaseScope(kind, name string) string { return kind + "/" + name }
 // LeaseSweep later processes the leases in batches. Until then, the mark prevents the leases from
 // being renewed or activated.
 type leaseMark struct {
-	Scope   string
-	Index   uint64 // the mark covers leases created up to this Raft index
-	Admin   bool   // limits the mark to leases created with the admin secret at Vault and Path, up to Version
+	Scope string
+	Index uint64 // the mark covers leases created up to this Raft index
+	// Admin limits the mark to leases created with one admin secret. Vault and Path name the
+	// secret, and Version is its highest affected version.
+	Admin   bool
 	Vault   string
 	Path    string
 	Version uint32
@@ -63,9 +64,9 @@ type leaseMark struct {
 
 func (o *leaseMark) changed() uint64 { return o.Changed }
 
-// LeaseRevoke starts revoking the lease with the given ID, or all leases in a scope. The Of field
-// is the kind of scope, and Name identifies the scope. If Of is LeasesOfAdmin, only leases created
-// with versions of the admin secret up to Version are revoked.
+// LeaseRevoke starts revoking the lease with the given ID, or a group of leases. The `Of` field is
+// the kind of group, such as LeasesOfRole, and `Name` identifies the group. For LeasesOfAdmin,
+// `Version` is the highest version of the admin secret whose leases are revoked.
 type LeaseRevoke struct {
 	ID      [16]byte
 	Of      string
@@ -89,7 +90,8 @@ type LeaseOutcomes struct{ Outcomes []LeaseOutcome }
 // LeaseOutcome is the result of one attempt to drop a lease's database user.
 type LeaseOutcome struct {
 	ID [16]byte
-	// Lease.Changed when the attempt began; the outcome is ignored if the lease has changed since
+	// value of Lease.Changed when the attempt began; the outcome is ignored if that value has
+	// changed
 	Changed   uint64
 	Dropped   bool
 	Error     string // human-readable; never contains a secret
@@ -262,9 +264,9 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// apply first revokes the leases that a leaseMark covers, and then expired leases, oldest first. It
-// calls t.accept after each lease to keep the list of staged changes short. Every lookup scans that
-// list, which would be slow with hundreds of changes.
+// apply first revokes the leases that are marked for revocation, and then expired leases, oldest
+// first. It accepts the staged changes after each lease, because lookups get slower as they
+// accumulate.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	left := limit
@@ -285,9 +287,8 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// sweepMark examines the leases in a mark's scope, and revokes those that the mark covers. The
-// `left` argument is the maximum number of leases to examine. It returns how much of that budget
-// remains.
+// sweepMark revokes the leases that the named leaseMark covers. It examines at most `left` leases,
+// and returns `left` minus the number examined.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -325,8 +326,8 @@ func (t *tx) sweepMark(name string, left int) int {
 	return max(0, left-max(1, len(keys)))
 }
 
-// sweepLeases revokes expired leases. The `left` argument is the maximum number of leases to
-// revoke. It returns how much of that budget remains, and whether more leases have expired.
+// sweepLeases revokes at most `left` expired leases. It returns the unused part of that limit, and
+// whether more leases have expired.
 func (t *tx) sweepLeases(left int) (rest int, more bool) {
 	if left == 0 {
 		return 0, true

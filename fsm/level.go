@@ -12,9 +12,9 @@ import (
 // every member's build supports. When all members have announced a higher level, the leader raises
 // the cluster's level. Only then are the new commands proposed.
 //
-// Only a tagged release freezes a format. When you add something that the last release does not
-// support, raise HighestLevel, unless it was already raised since that release. Set Kind.Since for
-// new commands. Check tx.level before applying a new rule or writing an object in a new format.
+// Only a tagged release freezes a format. The first change since a release that needs a new level
+// must raise HighestLevel. Set Kind.Since for new commands. Check tx.level before applying a new
+// rule or writing an object in a new format.
 
 // HighestLevel is the highest feature level that this build supports.
 const HighestLevel = 1
@@ -63,9 +63,9 @@ func (t *tx) level() uint32 {
 	return 1
 }
 
-// apply raises the cluster's feature level. It halts the node if the node's build does not support
-// the new level, which can happen after a downgrade. No part of the Raft entry has been applied at
-// that point, so the node can apply the whole entry after an upgrade.
+// apply raises the cluster's feature level. It halts the node if this build does not support the
+// new level, which can happen after a downgrade. The halt leaves the whole Raft entry unapplied, so
+// the node can apply it after an upgrade.
 func (b *LevelRaise) apply(t *tx) outcome {
 	if have := find[level](t, ObjLevel); b.Level == 0 || have != nil && b.Level <= have.Level {
 		return reject(CodeExists)

@@ -7,7 +7,7 @@ import "time"
 const (
 	MaxEntry  = 256 << 10 // size in bytes at which the leader starts a new Raft entry
 	MaxRecord = 1 << 20   // maximum size of one encoded command, in bytes
-	// maximum secret references per command; also limits its audit records and read set
+	// maximum number of secret references, of audit records and of Command.Reads per command
 	MaxRefs       = 1024
 	MaxName       = 1024    // maximum length of an object name, in bytes
 	MaxRecords    = 4096    // maximum commands per Raft entry
@@ -24,7 +24,8 @@ const (
 	// MaxUses is the maximum number of secrets that one consumer can use. It allows for all
 	// variables of a pipeline, plus 64 secrets named in one request.
 	MaxUses = MaxPipelineVariables + 64
-	// principals listed by name as having received a secret value; further ones share one entry
+	// maximum number of clients recorded by name as having received a secret; further clients share
+	// one entry
 	MaxRecipients = 100
 
 	// maximum data keys per key generation, due to random 96-bit nonces (NIST SP 800-38D section
@@ -53,11 +54,12 @@ const (
 
 	OneTimeRetention = 24 * time.Hour // how long an expired one-time credential is kept, to recognize retries
 
-	// MaxLifetime is the longest time for which a client can declare that it will use a secret
-	// value (Delivery.Lifetime). It limits how long a client can keep an old value valid after a
-	// rotation.
+	// MaxLifetime is the upper bound of Delivery.Lifetime, the time for which a client declares
+	// that it will use a secret value. It limits how long a client can keep an old value valid
+	// after a rotation.
 	MaxLifetime = time.Hour
-	// extra time that an old secret value stays valid after that lifetime, for in-flight requests
+	// LifetimeMargin is added to Delivery.Lifetime, so that in-flight requests can still use the
+	// old value.
 	LifetimeMargin = time.Minute
 )
 

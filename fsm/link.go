@@ -35,8 +35,7 @@ type Link struct {
 func (o *Link) changed() uint64 { return o.Changed }
 
 // LinkApprove stores a one-time link for break-glass access, once enough key holders have approved
-// it. The Approvals field lists the other approvals that are still pending, and replaces the stored
-// list.
+// the link. It also replaces the stored list of pending approvals with the Approvals field.
 type LinkApprove struct {
 	Approvals []AccessApproval
 	MAC       []byte // MAC of the updated Access object, which stores the approvals
@@ -70,9 +69,9 @@ func (l Link) Remaining() LinkUse { return l.Uses &^ l.Spent }
 // Link returns the one-time link with the given code hash, even if the link was used or revoked.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
-// LinkValid reports whether a link is valid for the given user: the link names that user or no
-// user, the user is enabled, and the user's credentials were not revoked after the link was
-// created.
+// LinkValid reports whether the given user can use a one-time link. The link must name that user or
+// no user, and the user must be enabled. The user's credentials must not have been revoked since
+// the link was created.
 func (s *Store) LinkValid(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

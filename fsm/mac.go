@@ -3,9 +3,9 @@ package fsm
 import "encoding/binary"
 
 // MACed is a stored object that is authenticated by a MAC, so that an attacker cannot gain access
-// by editing a node's disk. The node that proposes the object computes the MAC by passing MACDomain
-// and MACBody to keyring.Keyring.MAC. All code that relies on the object must verify the MAC.
-// Fields that Apply sets, such as Changed, are not covered.
+// by editing a node's disk. The proposing node computes the MAC with keyring.Keyring.MAC, and all
+// code that relies on the object must verify it. The MAC does not cover fields that Apply sets,
+// such as Changed.
 type MACed interface {
 	MACDomain() string // domain separator, unique to each type
 	MACBody() []byte   // the fields that the MAC covers

@@ -18,7 +18,8 @@ type Member struct {
 	Quarantined bool
 	NonVoter    bool   // the node replicates the log, but has no vote and no key share
 	Joined      uint64 // Raft index at which the node joined; set by Apply
-	// PEM TLS certificates for the client API; the node serves the first whose private key it has
+	// ClientCert holds PEM TLS certificates for the client API. The node serves the first
+	// certificate for which it has the private key.
 	ClientCert []byte
 	MAC        []byte
 	Level      uint32 // highest feature level that the node's build supports; 0 means 1
@@ -65,7 +66,7 @@ type MemberJoin struct {
 // MemberApprove approves a member, which allows it to vote and hold a key share.
 type MemberApprove struct {
 	ID  string
-	Key []byte // the node's PKIX public key as the approving user saw it; must equal Member.Key
+	Key []byte // PKIX public key that was shown to the approving user; must equal Member.Key
 	MAC []byte // MAC of the updated Member
 }
 
@@ -76,8 +77,8 @@ type MemberUpdate struct{ Member Member }
 // MemberRemove removes a member.
 type MemberRemove struct{ ID string }
 
-// Quarantine denies a member access to the cluster's keys if On is true, and restores that access
-// otherwise.
+// Quarantine blocks a member's access to the cluster's keys if the `On` field is true, and restores
+// the access otherwise.
 type Quarantine struct {
 	ID  string
 	On  bool
@@ -133,8 +134,8 @@ func (j JoinToken) MACBody() []byte {
 // MACDomain implements MACed.
 func (Membership) MACDomain() string { return "hizo/mac/membership/1" }
 
-// MACBody implements MACed. It covers all settings, because an attacker who shortened CleanUpAfter
-// could get members removed.
+// MACBody implements MACed. It covers all settings. Otherwise an attacker could get members removed
+// by lowering CleanUpAfter.
 func (m Membership) MACBody() []byte {
 	return tuple(nil).number(uint64(m.Stabilize)).number(uint64(m.CleanUpAfter))
 }

@@ -14,8 +14,8 @@ const (
 )
 
 // Metadata holds the custom key-value pairs of a secret path. It is not encrypted and grants no
-// permission. It is stored separately from the Secret object for two reasons: metadata may exist
-// before the secret's first version, and each new version would otherwise rewrite the metadata.
+// permission. It is stored apart from the Secret object, so that it can exist before the secret's
+// first version and is not rewritten with each new version.
 type Metadata struct {
 	Custom           []MetadataPair // sorted by key
 	Created, Updated int64

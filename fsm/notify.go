@@ -5,16 +5,16 @@ import (
 	"sync"
 )
 
-// Outdated returns a channel that receives a value when any of the given objects may have changed
-// since it was read. If an object has already changed, the value is sent immediately. Unlike
-// Store.Changed, the channel is not signaled by unrelated Raft entries. Call the returned stop
-// function to unregister.
+// Outdated returns a channel that receives a value when any of the objects in `reads` may have
+// changed. If one has changed already, the value is sent immediately. Changes to unrelated objects
+// do not signal the channel. Call the returned `stop` function to stop watching.
 func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
 	w := make(waiter, 1)
 	s.mu.RLock() // prevents a commit between reading the indexes and registering the waiter
 	defer s.mu.RUnlock()
-	// Also watch the other objects that each lookup depends on. For example, incrementing a
-	// principal's revocation counter revokes its tokens without modifying the token objects.
+	// Watch every object that the lookups touch, not only the requested objects. For example, a
+	// token is revoked by incrementing its principal's revocation counter, which is a separate
+	// object.
 	used := &lookups{finder: s}
 	for _, r := range reads {
 		if indexOf(used, r.Object) != r.Index {

@@ -18,15 +18,16 @@ type indexed interface{ changed() uint64 }
 // storedKind is one kind of object in the store.
 type storedKind struct {
 	object   object // example value of the object's type
-	readable bool   // commands may list the object in Command.Reads; its type must implement indexed
+	readable bool   // the object may be listed in Command.Reads; requires the `indexed` interface
 	uncached bool   // the object is never cached, because it is looked up only once or only scanned
-	cold     bool   // the object is cached when read but not when written, because reads rarely follow soon
+	// the object is cached on reads but not on writes, because it is rarely read soon after a write
+	cold bool
 }
 
-// stored is the table of all object types, indexed by the part of the database key before the first
-// slash. The comment on each line describes the rest of the key. Numbers in keys are big-endian, so
-// that they sort numerically. Hashes are hex-encoded. Throughout this package, an object's "name"
-// is its database key.
+// stored maps the part of a database key before the first slash to the type of object stored there.
+// The comment on each line describes the rest of the key. Numbers in keys are big-endian, so that
+// they sort numerically, and hashes are hex-encoded. In this package, an object's "name" is its
+// database key.
 //
 // To store a new type, add a line here. Besides these objects, the database contains the audit log
 // (internal/auditlog), the position of the last applied Raft entry, and some counters (store.go).
@@ -34,8 +35,8 @@ var stored = map[string]storedKind{
 	"cluster": {object: &Cluster{}, readable: true},
 	"level":   {object: &level{}},
 	"voters":  {object: &voters{}, readable: true},
-	// The key "clock" holds the last clock correction. The key "clock/INDEX" holds the value that
-	// was replaced by the correction at that Raft index.
+	// The key "clock" holds the last clock correction. Each correction first saves the previous
+	// value under "clock/INDEX", where INDEX is the correction's Raft index.
 	"clock":      {object: &clockMark{}},
 	"recovered":  {object: &Recovery{}},
 	"backup":     {object: &Backup{}},
@@ -158,8 +159,8 @@ func decodeObject(name string, data []byte) (object, error) {
 type marker struct{}
 
 // changeMark holds the Raft index of the last change to any object of one type, such as any policy.
-// A command that depends on all objects of that type lists the mark in Command.Reads, so that
-// concurrent changes are detected.
+// By listing the changeMark in Command.Reads, a command detects concurrent changes to all objects
+// of that type.
 type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
@@ -170,8 +171,8 @@ func (t *tx) touchMark(name string) {
 	t.put(name, &changeMark{Changed: t.index})
 }
 
-// remove deletes the named object, and updates the changeMark whose database key is the `mark`
-// argument.
+// remove deletes the named object, and records the change in a changeMark. The `mark` argument is
+// the changeMark's database key.
 func (t *tx) remove(name, mark string) outcome {
 	if t.lookup(name) == nil {
 		return reject(CodeNotFound)

@@ -27,13 +27,14 @@ func (o *Passkeys) changed() uint64 { return o.Changed }
 // the user's ObjPasskeys in Command.Reads, so that concurrent changes are detected.
 type PasskeysSet struct {
 	Passkeys Passkeys
-	// hash of the one-time link that authorizes adding a passkey; if empty, the list must shrink
+	// Link is the hash of the one-time link that authorizes adding a passkey. Without a link, the
+	// command can only remove passkeys.
 	Link []byte
 }
 
-// PasskeyUse is a command that prevents the replay of a passkey signature. Its request ID is
-// derived from the signed challenge, so a second use of the signature is detected as a retry
-// (Result.Duplicate).
+// PasskeyUse is a command that prevents the replay of a passkey signature. The command's request ID
+// is derived from the signed challenge. A replayed signature therefore repeats the request ID, and
+// is reported in Result.Duplicate.
 type PasskeyUse struct{}
 
 // ObjPasskeys returns the database key of a user's passkeys, "passkeys/USER".

@@ -66,9 +66,9 @@ type EncryptedVariableRevocation struct {
 }
 
 // Injection is the command that reads the variables for one run of a pipeline. It returns the
-// ciphertexts of the secrets in Refs, as ReadVersions does, and audits the decryption of
-// EncryptedVariables. The command must have one Audit per reference, followed by one per encrypted
-// variable, at most MaxRefs in all.
+// ciphertexts of the secrets in Refs, and audits the decryption of EncryptedVariables.
+// Command.Audits must have one element for each reference, followed by one for each encrypted
+// variable. The total must not exceed MaxRefs.
 type Injection struct {
 	Vault, Pipeline    string
 	Refs               []Ref
@@ -156,8 +156,8 @@ func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 	return read[Pipeline](s, ObjPipeline(vault, name))
 }
 
-// Pipelines lists up to limit pipelines of a vault, or of all vaults if vault is "". They are
-// sorted by "VAULT/NAME". The list starts after the "VAULT/NAME" given in the `after` argument.
+// Pipelines lists up to `limit` pipelines of a vault, or of all vaults if `vault` is "". The list
+// is sorted by "VAULT/NAME", and starts with the first name greater than `after`.
 func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	prefix, from := "pipeline/", ""
 	if vault != "" {
@@ -332,9 +332,13 @@ func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 }
 
 // apply returns all variables of the pipeline run, or none if any of them is unavailable.
-func (b *Injection) apply(t *tx) outcome {
+func (b *Injection) apply(t *tx) outcome { return b.inject(t, len(t.cmd.Audits)) }
+
+// inject reads the values for one run of the pipeline. The `audits` argument is the number of audit
+// records supplied for these values, and must equal the number of values.
+func (b *Injection) inject(t *tx, audits int) outcome {
 	n := len(b.Refs) + len(b.EncryptedVariables)
-	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
+	if n == 0 || n > MaxRefs || audits != n {
 		return reject(CodeInvalid)
 	}
 	codes := make([]Code, n)
@@ -353,10 +357,9 @@ func (b *Injection) apply(t *tx) outcome {
 	return t.release(b.Refs, codes, t.resolve)
 }
 
-// PipelineUser allows a user to run a pipeline with their own login. Apply removes the permission
-// when the user is disabled or the pipeline is deleted. The permission is not stored in the
-// Pipeline object, because removing it would invalidate the pipeline's MAC, and Apply has no key to
-// compute a new MAC.
+// PipelineUser allows a user to run a pipeline with their own login. Apply deletes this permission
+// when the user is disabled or the pipeline is deleted. The permission is stored outside the
+// Pipeline object, because Apply cannot recompute that object's MAC after a change.
 type PipelineUser struct {
 	Vault, Pipeline string
 	Principal       string // for example "user/alice"

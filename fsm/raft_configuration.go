@@ -12,10 +12,10 @@ import (
 )
 
 // StoreConfiguration implements raft.ConfigurationStore. It stores the Raft configuration as
-// node-local data for offline tools. It also stores the list of voters in the replicated state,
-// under ObjVoters. It does not advance the store's Position, because a position needs the entry's
-// term, which Raft does not provide here. After a restart, Raft may call this method again with
-// configurations that were already applied.
+// node-local data for offline tools, and the list of voters as replicated state (ObjVoters).
+//
+// It does not advance the store's Position, because Raft does not pass the entry's term. After a
+// restart, Raft may call it again with configurations that were already applied.
 func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuration) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

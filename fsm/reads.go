@@ -6,11 +6,12 @@ import "context"
 // modified.
 //
 // A command's read set (Command.Reads) lists the objects that were read to authorize and prepare
-// the command. Each object is listed with the Raft index of its last change, and Apply rejects the
-// command if the object has changed since. The listed index must not be newer than the value that
-// was read. Take the index from the value's Changed field, or call Index before reading the value.
-// An index that is too old only causes a retry, but an index that is too new would let a command
-// based on stale data succeed.
+// the command. Each object is listed with the Raft index of its last change. Apply rejects the
+// command if the object has changed since.
+//
+// To get an object's Raft index, use its Changed field, or call Store.Index before reading the
+// object. Calling Store.Index afterward could return a newer index, which would let a command based
+// on stale data succeed. An index that is too old only causes a retry.
 
 // Position returns the position of the last applied entry.
 func (s *Store) Position() Position {
@@ -47,10 +48,9 @@ func indexOf(f finder, name string) uint64 {
 // request handlers should prefer Outdated.
 func (s *Store) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Notable is like Changed, but closes its channel less often, and is meant for background tasks.
-// Entries that contain only frequent commands (Kind.Routine) close the channel at most once per
-// second of cluster time. A busy node therefore does not wake its background tasks for every
-// request.
+// Notable is like Store.Changed, but is meant for background tasks, which should not wake for every
+// request. Raft entries that contain only frequent commands (Kind.Routine) close the returned
+// channel at most once per second of cluster time.
 func (s *Store) Notable() <-chan struct{} { return s.notable.wait() }
 
 // Emitted is like Notable, but its channel is also closed by every entry that emits events.
@@ -63,9 +63,9 @@ func (s *Store) wake() {
 	s.emitted.fire()
 }
 
-// WaitApplied blocks until the Raft entry with the given index is applied. Pass an index from a
-// Result. The store never sees Raft's internal entries, so waiting for the index of such an entry
-// would block until the next command is applied. The only possible error is context.Cause(ctx).
+// WaitApplied blocks until the Raft entry with the given index is applied. The index should come
+// from Result.Index. The store never sees Raft's internal entries, so waiting for one would block
+// until the next command is applied. The only possible error is context.Cause(ctx).
 func (s *Store) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := s.Changed()

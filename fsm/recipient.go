@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// A recipient is a principal that received a secret value. Unlike a registered consumer, a
-// recipient does not report which version it is using. If the recipient declared how long it will
-// use the value (the expiry), a rotation keeps the value valid until then. Otherwise a rotation
-// cannot wait for the recipient, and only reports that the recipient may still use the old value.
+// A recipient is a principal that received a secret value, but does not report which version it is
+// using. A recipient can declare an expiry: the time until which it will use the value. A rotation
+// keeps the old value valid until that time. If no expiry was declared, the rotation does not wait,
+// and only reports that the old value may still be in use.
 //
 // On disk:
 //
@@ -24,14 +24,13 @@ import (
 // those values.
 type Delivery struct {
 	Injection Injection
-	// Lifetime is how long after Result.Time the caller will use the values, in ms. It is at most
+	// Lifetime is how long the caller will use the values, in ms from Result.Time. It is at most
 	// MaxLifetime, and 0 means unknown. If Lifetime is set, references must not name a specific
-	// version. Otherwise a caller could keep an old value valid forever by requesting it again and
-	// again.
+	// version, because repeated reads of an old version could keep it valid forever.
 	Lifetime int64
-	// Consumer is true if the calling process also registers as a consumer, and so reports which
-	// versions it uses. The caller is then recorded as a recipient only for references that name a
-	// specific version.
+	// Consumer is true if the caller also registers as a consumer, which reports the versions that
+	// it uses. In that case, only reads of a specific version add the caller to the list of
+	// recipients.
 	Consumer bool
 }
 
@@ -60,8 +59,8 @@ type Recipients struct {
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
 
-// add records that a principal received a secret version. It copies the list that it changes, so r
-// may be a shallow copy of a stored object.
+// add records that a principal received a secret version. It clones the list before changing it, so
+// it is safe to call on a shallow copy of a stored object.
 func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	l := &r.Current
 	if version < r.Promoted {
@@ -97,8 +96,8 @@ func (r *Recipients) addStale(c Consumer, now int64) {
 func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
-			// Cap the expiry at MaxLifetime after the new version became current. A later expiry is
-			// possible only if cluster time was wrong when the expiry was recorded.
+			// Cap the expiry at MaxLifetime after the new version became current. Only a wrong
+			// cluster time can have produced a later expiry.
 			until = max(until, min(e.Until, a.Promoted+millis(MaxLifetime))+millis(LifetimeMargin))
 		}
 	}
@@ -127,13 +126,16 @@ func (s *Store) PromisedUntil(r *Rotation) int64 {
 	return given.promisedUntil(&r.Attempt)
 }
 
-func (b *Delivery) apply(t *tx) outcome {
+func (b *Delivery) apply(t *tx) outcome { return b.deliver(t, len(t.cmd.Audits)) }
+
+// deliver reads the values with Injection.inject, and records the caller as their recipient.
+func (b *Delivery) deliver(t *tx, audits int) outcome {
 	pinned := func(r Ref) bool { return r.Version != 0 }
 	if b.Lifetime < 0 || b.Lifetime > millis(MaxLifetime) ||
 		b.Lifetime > 0 && slices.ContainsFunc(b.Injection.Refs, pinned) {
 		return reject(CodeInvalid)
 	}
-	out := b.Injection.apply(t)
+	out := b.Injection.inject(t, audits)
 	if out.Code != CodeOK {
 		return out
 	}
@@ -144,8 +146,8 @@ func (b *Delivery) apply(t *tx) outcome {
 	}
 	noted := map[Ref]bool{} // references to several fields of one secret version count as one read
 	for i, ref := range b.Injection.Refs {
-		// A read with an expiry is recorded even if the secret has no rotation, because a rotation
-		// may be configured before that expiry.
+		// Always record a read that declares an expiry. Even if the secret has no rotation yet, one
+		// may be configured before the expiry.
 		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
@@ -211,10 +213,9 @@ func (t *tx) keepAsRecipient(c *consumer) {
 // name.
 const namedRecipients = 3
 
-// checkRecipients reports whether all expiries declared by recipients of a rotated secret's old
-// value have passed, so that the value can be retired. The `why` argument is the reason for
-// retiring the value. The returned string is that reason, followed by the principals that may still
-// be using the value.
+// checkRecipients reports whether a rotated secret's old value can be retired, which is the case
+// once all expiries declared by its recipients have passed. The string result is the `why` text,
+// followed by the principals that may still be using the value.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)

@@ -13,9 +13,9 @@ import (
 // Raft log. Entries that exist only on the abandoned nodes' disks are no longer part of the
 // cluster's history.
 
-// ActionRecover is the action in the audit record of a quorum recovery. If a user tells an offline
-// audit log verifier to trust that record, the verifier reads from it which nodes sign later
-// checkpoints. To prevent forgery, only Apply itself writes the record.
+// ActionRecover is the action in the audit record of a recovery from quorum loss. The record names
+// the nodes that sign later checkpoints. An offline verifier accepts the record only if a user
+// marks it as trusted. To prevent forgery, only Apply can write the record.
 const ActionRecover = "recover"
 
 // Recovered is the command that records a recovery from quorum loss. A second command with the same
@@ -28,8 +28,8 @@ type Recovered struct {
 	At        int64  // time of the recovery by the surviving node's clock, in ms
 	LastIndex uint64 // index of the surviving node's last log entry
 	LastTerm  uint64
-	// Survivors lists the other surviving nodes. Their logs were verified to have no entries that
-	// the chosen Node lacks.
+	// Survivors lists the other surviving nodes. The recovery has verified that the node in the
+	// `Node` field has all of their log entries.
 	Survivors []string
 	Abandoned []string // lost nodes, which the leader then removes from the cluster
 }
@@ -37,8 +37,8 @@ type Recovered struct {
 // ObjRecovered is the database key of the Recovery object.
 const ObjRecovered = "recovered"
 
-// objAbandoned returns the database key of the Abandoned record for a node's public key. That
-// record is used to reject the node if it returns with its old disk.
+// objAbandoned returns the database key of the `Abandoned` record for a node's public key. The
+// cluster uses the record to reject the node if it returns with its old disk.
 func objAbandoned(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])

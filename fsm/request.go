@@ -19,9 +19,11 @@ type request struct {
 	Version     uint32
 	Index       uint64
 	Time        int64
-	// hash of the token last issued by a Login or Enroll, or ID of the last lease of a LeaseCreate
+	// Token identifies what the last attempt created: the hash of a token for Login and Enroll, or
+	// the ID of a lease for LeaseCreate.
 	Token     []byte
 	ClientKey []byte // Login.ClientKey; set for logins only
+	Attempt   uint64 // value of Command.Attempt in the most recently applied attempt
 }
 
 // deduplicates reports whether the current command's result is stored for retries.
@@ -44,17 +46,17 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// replayResult returns the stored result if the current command is a retry. It returns a result
-// with code 0 if the command must be applied. That is the case for a new command, and for a retry
-// of a command with Kind.NoReplay. For such a retry, replayResult also sets t.firstAttempt.
+// replayResult returns the stored result if the current command is a retry. Code 0 means that the
+// command must be applied: either it is new, or it is a retry with Kind.NoReplay set. For a
+// NoReplay retry, the stored result is saved in t.firstAttempt.
 func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
 	if !ok || ms > t.time+millis(RequestRetention) {
 		return reject(CodeInvalid) // the result for an ID dated in the future would be retained for too long
 	}
-	// Reject request IDs that are too old. ClockCorrect is exempt, because it is used when cluster
-	// time is far ahead of real time, which makes even a new request ID look too old.
+	// Reject request IDs that are too old, except for ClockCorrect. That command runs when cluster
+	// time is far ahead of real time, so even its new request ID looks too old.
 	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.oldestRequestTime() {
 		return reject(CodeRequestExpired)
 	}
@@ -66,6 +68,11 @@ func (t *tx) replayResult() outcome {
 		return reject(CodeRequestReused)
 	}
 	if known.Code == CodeOK && t.kind.NoReplay {
+		// Reject an attempt that arrives after a newer one was applied. The client may already be
+		// using the newer attempt's result.
+		if cmd.Attempt < known.Attempt {
+			return reject(CodeRequestReused)
+		}
 		t.firstAttempt = known
 		return outcome{}
 	}
@@ -86,10 +93,13 @@ func (t *tx) replayResult() outcome {
 func (t *tx) storeResult(out *outcome) {
 	m := &request{
 		Fingerprint: t.cmd.Fingerprint, Code: out.Code, Version: out.Version, Index: out.Index, Time: t.time,
+		Attempt: t.cmd.Attempt,
 	}
 	switch body := t.cmd.Body.(type) {
 	case *Login:
 		m.Token, m.ClientKey = body.Token.Hash, body.ClientKey
+	case *Start:
+		m.Token, m.ClientKey = body.Login.Token.Hash, body.Login.ClientKey
 	case *Enroll:
 		m.Token = body.Token.Hash
 	case *LeaseCreate:

@@ -15,10 +15,10 @@ import (
 // Restore implements raft.FSM. It replaces the state with a snapshot, which it first unpacks and
 // verifies in a separate directory. Reads that are already in progress continue on the old state.
 //
-// Restore returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a
-// *LevelError or an I/O error. After such an error, the state is unchanged. If the switch to the
-// new state fails, Restore halts the node (Options.Halt). A node that already belongs to a cluster
-// also halts instead of returning a *LevelError.
+// On failure, Restore leaves the state unchanged, and returns snapshot.ErrDamaged,
+// snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError or an I/O error. Two failures
+// halt the node instead (Options.Halt): a failed switch to the new state, and a *LevelError on a
+// node that already belongs to a cluster.
 func (s *Store) Restore(stream io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -82,18 +82,18 @@ func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, i
 	if err != nil {
 		return err
 	}
-	// Set the position of the restored state. There are two special cases:
-	//   - The files may contain a few entries beyond the snapshot's index. The later position is
-	//     then kept, so that Apply skips those entries when Raft replays them.
-	//   - If the snapshot's index differs from its manifest's, the snapshot comes from a backup.
-	//     The backup's entries are not in this cluster's log, so the given index is used.
+	// Set the position of the restored state, which is normally the snapshot's index and term.
+	// There are two special cases:
+	//   - The files contain a few entries beyond the snapshot's index. Keep the files' position, so
+	//     that Apply skips these entries when Raft replays them.
+	//   - The snapshot's index differs from its manifest's, so the snapshot comes from a backup.
+	//     Ignore the files' position, because the backup's entries are not in this cluster's log.
 	position := Position{Index: index, Term: term, RestoreID: snapshot.RestoreID(snapshot.EncodeHeader(m, index, term))}
 	batch := d.NewBatch()
 	keys := map[string][]byte{}
 	if m.Index != index || m.Term != term {
-		// A restore from a backup changes the event history ID, which invalidates watchers' cursors
-		// and forces the watchers to resynchronize. The ID is derived from the snapshot stream, so
-		// it is the same on all nodes. Later snapshots include the ID as part of the state.
+		// The snapshot comes from a backup, so change the event history ID to make watchers
+		// resynchronize. The new ID is derived from the snapshot, so it is the same on all nodes.
 		keys[keyHistory] = be64(position.RestoreID)
 	} else if held.Index > index {
 		position.Index, position.Term = held.Index, held.Term
@@ -127,9 +127,9 @@ func (e *RecoveryError) Error() string {
 		e.Problem, e.Position.Index, e.Position.Term, e.Snapshot, e.First, e.Last)
 }
 
-// Recover must be called before starting Raft, which assumes that all entries up to the newest
-// snapshot are applied. If the node crashed after receiving a snapshot but before restoring it,
-// Recover restores that snapshot. Assign the returned bool to raft.Config.NoSnapshotRestoreOnStart.
+// Recover finishes a snapshot restore that a crash has prevented or interrupted. Call it before
+// starting Raft, because Raft assumes that the newest snapshot is already applied. Assign the
+// returned bool to raft.Config.NoSnapshotRestoreOnStart.
 //
 // Recover returns a *RecoveryError if the state, the snapshots and the Raft log are inconsistent.
 // It also returns errors from Restore and from the log store.

@@ -49,7 +49,8 @@ const (
 	RotationAbandoning RotationState = 6 // the target server rejected the new value with a permanent error
 	RotationRetired    RotationState = 7 // completed; the old value is retired
 	RotationAbandoned  RotationState = 8 // abandoned; the old value remains current
-	// abandoned; both values are kept, because the target server may have either
+	// abandoned; the old and new values are both kept, because the target server may be using
+	// either
 	RotationDropped RotationState = 9
 )
 
@@ -68,8 +69,8 @@ type Rotation struct {
 	// minimum time in ms for which the old value stays valid after the new value becomes current
 	Grace int64
 	Wait  bool // also keep the old value valid until no registered consumer uses it
-	// Deadline is the timeout for the Wait option, in ms. After this time, the old value is retired
-	// even if consumers still use it.
+	// Deadline is the maximum time to wait for consumers if the `Wait` field is set, in ms. After
+	// this time, the old value is retired even if consumers still use it.
 	Deadline int64
 	// RevokeIssued revokes dependent credentials when the old value is retired: the leases that
 	// were created with that value, and the tokens of consumers that still use it.
@@ -136,9 +137,9 @@ type RotationRecord struct {
 // MACDomain implements MACed.
 func (Rotation) MACDomain() string { return "hizo/mac/rotation/1" }
 
-// MACBody implements MACed. It covers the settings that the user configured. It omits the progress
-// of the current attempt. Tampering with the progress can only make the leader repeat or skip a
-// step, and reveals no secret value.
+// MACBody implements MACed. It covers the settings that the user configured, but not the progress
+// of the current attempt. Tampering with the progress cannot reveal a secret value. It can only
+// make the leader repeat or skip a step.
 func (r Rotation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Path).text(r.Target).options(r.Options).
 		number(uint64(r.Every)).text(r.Cron).text(r.Zone).text(r.Window).number(uint64(r.Grace)).flag(r.Wait).
@@ -202,7 +203,8 @@ type RotationFail struct {
 	Message     string // error message; never contains a secret value
 	RetryAt     int64
 	Abandon     bool // the failure is permanent, so retrying will not help
-	// time of the next attempt if Abandon is set; during an attempt, 0 keeps the scheduled time
+	// NextRun is the time of the next attempt, and is used only if Abandon is set. For an attempt
+	// that has started, 0 keeps the scheduled time.
 	NextRun int64
 }
 
@@ -366,14 +368,14 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
-// Full reports whether a rotation would push out the current version: adding a pending version
-// would exceed MaxVersions, and the current version is the oldest. This can happen because versions
-// from failed rotation attempts count toward the limit.
+// Full reports whether the secret has MaxVersions stored versions and the oldest of them is the
+// current version. A rotation would then delete the current version. Versions left by failed
+// rotation attempts can cause this.
 func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
 
-// attemptOf returns a copy of the rotation that a leader's command refers to. The outcome is
-// CodeSuperseded if the rotation's current attempt has a different ID or state. The command must
-// have its Raft term set, so that commands from a deposed leader are rejected.
+// attemptOf returns a copy of the secret's rotation, if its current attempt has the given ID and
+// state. Otherwise the outcome is CodeSuperseded. Command.Term must be set, so that commands from a
+// former leader are rejected.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
 		return nil, reject(CodeInvalid)
@@ -515,8 +517,8 @@ const allMoved = "all consumers have moved"
 
 // CanRetire reports whether a rotated secret's old value can be retired, and why. The `now`
 // argument is cluster time, and `behind` is the number of consumers that still use an older
-// version. Retirement may be delayed further for clients that declared how long they will use the
-// old value (see Store.PromisedUntil).
+// version. Clients may also have declared that they need the old value for longer; check that
+// separately with Store.PromisedUntil.
 func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	a := &r.Attempt
 	switch {
@@ -562,10 +564,9 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		r.Attempt.Old)
 }
 
-// endAttempt finishes the rotation attempt and adds it to the history. If the new version is
-// already current, it stays current. If the new version is still pending, it is destroyed when the
-// final state is RotationAbandoned. It is kept when the final state is RotationDropped, because the
-// target server may have that value.
+// endAttempt finishes the rotation attempt and adds it to the history. If the new version is still
+// pending, the `state` argument decides what happens to it. RotationAbandoned destroys the version.
+// RotationDropped keeps it, because the target server may have its value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
 	name := ObjSecret(r.Vault, r.Path)
@@ -697,8 +698,8 @@ func (v *verifier) checkRotations() {
 		if ended, ok := o.(*RotationRecord); ok {
 			owner := strings.TrimPrefix(name[:len(name)-5], "rotated/")
 			r := find[Rotation](v, "rotation/"+owner)
-			// The oldest history record is deleted only when an attempt finishes. While an attempt
-			// is in progress, the oldest record's number may therefore be one lower than usual.
+			// While an attempt is in progress, the oldest history record may be one attempt older
+			// than usual, because it is deleted only when the attempt finishes.
 			if r == nil || ended.Number > r.Number || r.Number-ended.Number > MaxRotationRecords ||
 				r.Number-ended.Number == MaxRotationRecords && !r.inProgress() {
 				v.reportf("record %d of the rotation of %q is out of place", ended.Number, owner)

@@ -132,9 +132,9 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the database keys with a prefix, beginning at the given start key. It includes
-// changes made by earlier commands in the current Raft entry. Unlike scan, it is lazy and decodes
-// nothing, so it is suitable for large indexes.
+// names yields the database keys with the given prefix, starting at the key in `from`. Changes by
+// earlier commands in the current Raft entry are included. Unlike t.scan, this method is lazy and
+// decodes nothing, so it suits large indexes.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)
@@ -226,8 +226,8 @@ func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] 
 	return listAfter[Rotation](s, ObjRotation(vault, ""), after)
 }
 
-// listAfter yields the objects with a key prefix that sort after the given name. It keeps no
-// database iterator open while it yields, so the caller may read other objects.
+// listAfter yields the objects whose keys have the given prefix and sort after prefix+after. No
+// database iterator is open during a yield, so the caller may read other objects.
 func listAfter[T any](s *Store, prefix, after string) iter.Seq2[string, T] {
 	const batch = 32
 	return func(yield func(string, T) bool) {

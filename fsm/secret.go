@@ -100,10 +100,10 @@ type VersionData struct {
 // []VersionData in the order of Refs.
 type ReadVersions struct{ Refs []Ref }
 
-// SecretPut adds a version to a secret. Version must be the secret's next version number, or the
-// result is CodeSuperseded. If CAS (check-and-set) is not negative, it must equal the current
-// version number, or the result is CodeConflict. A CAS of 0 requires that there is no current
-// version.
+// SecretPut adds a version to a secret. The Version field must be the secret's next version number,
+// or the result is CodeSuperseded. The CAS (check-and-set) field must be the current version
+// number, or 0 if there is none. Otherwise the result is CodeConflict. A negative CAS disables this
+// check.
 type SecretPut struct {
 	Vault, Path string
 	Version     uint32
@@ -112,8 +112,8 @@ type SecretPut struct {
 }
 
 // SecretPutOnce is a check-and-set SecretPut for clients that use a new request ID for each retry.
-// Such retries are recognized by looking at version CAS+1 instead. The command counts as a
-// duplicate, and returns that version, if the version:
+// To detect a retry, it examines secret version CAS+1. It returns that version as a duplicate
+// result if the version:
 //   - is readable,
 //   - is younger than PutOnceWindow, and
 //   - was written by the same principal with the same request fingerprint.
@@ -165,8 +165,8 @@ func (s *Store) Secret(vault, path string) (Secret, bool) {
 	return read[Secret](s, ObjSecret(vault, path))
 }
 
-// Secrets lists up to limit paths in a vault that have the given prefix. The list starts after the
-// path given in the `after` argument.
+// Secrets lists up to `limit` secrets in a vault whose paths have the given prefix. The list starts
+// with the first path greater than `after`.
 func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	var out []Secret
 	root := ObjSecret(vault, "")
@@ -221,8 +221,8 @@ func (b *ReadVersions) apply(t *tx) outcome {
 }
 
 // release reads the referenced secret versions, and stores their result codes in codes[:len(refs)].
-// Any further elements of codes hold the results of other checks that the caller has made. The
-// values are returned only if every code is CodeOK.
+// The caller may append the results of its own checks to `codes`. The values are returned only if
+// every code is CodeOK.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -347,8 +347,8 @@ func (b *SecretPutOnce) apply(t *tx) outcome {
 	return out
 }
 
-// appendVersion stores a version under the number head.Next, and deletes the oldest version if
-// there are too many. The caller must have checked the number, and must store head afterward.
+// appendVersion stores a new version of a secret, and deletes the oldest version if there are too
+// many. The caller must check that `number` equals head.Next, and must store `head` afterward.
 func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
 	purpose := vaultPurpose(head.Vault)
 	keyName := objKeyGen(purpose, data.Generation)
@@ -433,8 +433,8 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	return done()
 }
 
-// isLeaseAdminSecret reports whether a secret holds the admin credentials of any retained revision
-// of a lease role.
+// isLeaseAdminSecret reports whether any stored revision of a lease role uses the secret as its
+// database admin credentials.
 func (t *tx) isLeaseAdminSecret(vault, path string) bool {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
@@ -482,8 +482,8 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			// Clear the request fingerprint too. Anyone with the cluster's keys could use it to
-			// confirm a guess of the destroyed value.
+			// Clear the request fingerprint too. It is a keyed hash that covers the value, so
+			// anyone with the cluster's keys could use it to test guesses.
 			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)

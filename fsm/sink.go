@@ -41,7 +41,7 @@ type Retention struct {
 // SinkChange is a pending change to a sink or to the retention period. At most one change can be
 // pending per sink, and one for the retention period.
 type SinkChange struct {
-	ID     string // random; SinkConfirm refers to this ID, so a change cannot be replaced after its review
+	ID     string // random; a confirmation names this ID, so it applies only to the change that was reviewed
 	Sink   Sink   // an empty Sink.Name means that the retention period is changed instead
 	Delete bool   // delete the sink named Sink.Name
 	Keep   int64  // new retention period (see Retention.Keep)
@@ -52,9 +52,9 @@ type SinkChange struct {
 	Changed      uint64
 }
 
-// SinkCursor records how much of the audit log was delivered to a sink. It has no MAC, because it
-// grants no access. If it were edited to skip records, the receiver would see a gap in the record
-// numbers.
+// SinkCursor records how much of the audit log was delivered to a sink. The cursor has no MAC,
+// because it grants no access. If an attacker edited it to skip records, the sink would see a gap
+// in the record numbers.
 type SinkCursor struct {
 	Next       uint64 // records below this number have been delivered
 	ResendFrom uint64 // records in [ResendFrom, ResendTo) are waiting to be resent
@@ -93,8 +93,8 @@ type SinkEnactNow struct {
 }
 
 // SinkAdvance updates a sink's delivery cursor. The result is CodeConflict if the sink or its
-// cursor has changed since the leader read them. The command is not audited: its own audit record
-// would have to be delivered too, which would cause an endless series of updates.
+// cursor has changed since the leader read them. The command is not audited, because delivering its
+// audit record would require another SinkAdvance, and so on forever.
 type SinkAdvance struct {
 	Name     string
 	ID       [8]byte
@@ -283,9 +283,8 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		t.del(ObjSink(s.Name))
 		t.del(objSinkCursor(s.Name))
 	default:
-		// An updated sink normally keeps its delivery cursor. Reset the cursor for a new sink, and
-		// for an archive whose ID changed. A changed ID means a new location, which needs all
-		// records that the nodes still have.
+		// Reset the delivery cursor only for a new sink, or for an archive whose ID has changed. A
+		// new ID means a new storage location, which needs all records that the nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
 			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.audit.Size())})
 		}

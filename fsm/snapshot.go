@@ -34,9 +34,9 @@ func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
 	return &fsmSnapshot{store: s, at: s.Position()}, nil
 }
 
-// fsmSnapshot holds the position at which Raft requested a snapshot. Apply keeps running, so the
-// files that Persist writes may contain a few later entries. The files also record the last entry
-// that they contain, so Apply skips those entries when Raft replays them.
+// fsmSnapshot holds the Raft position at which a snapshot was requested. Apply keeps running, so
+// the snapshot's files may include a few later entries. The files record their own position, so
+// these entries are not applied twice during replay.
 type fsmSnapshot struct {
 	store *Store
 	at    Position
@@ -69,8 +69,8 @@ func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
 	return sink.CommitCheckpoint(cluster.ID, p.at.RestoreID, d.Name())
 }
 
-// stream writes the snapshot through a temporary Pebble checkpoint, for a sink that is not a
-// snapshot.Sink. Tests use such sinks.
+// stream writes the snapshot through a temporary Pebble checkpoint. It is used when the destination
+// is not a *snapshot.Sink, as in tests.
 func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 	s := p.store
 	d, err := s.flushUpTo(p.at.RestoreID, p.at.Index, p.at.Term)
@@ -102,9 +102,9 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 // flushUpTo flushes all applied entries to disk, and returns the database, which the caller must
 // release.
 //
-// The given index can be ahead of the store's position, because Raft's internal entries never reach
-// the store. In that case flushUpTo advances the stored position to that index. Otherwise the state
-// would appear older than its snapshot, and the snapshot would be restored on every start.
+// If `index` is ahead of the store's position, flushUpTo first advances the position to `index`.
+// This happens because Raft's internal entries never reach the store. Without the update, the state
+// would appear older than its snapshot, and every start would restore the snapshot.
 func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

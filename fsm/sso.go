@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// Users can log in through their organization's identity provider (single sign-on, SSO). Each user
-// can be bound to one account at the provider, and each account to one user. The Token of an SSO
-// login has an empty Binding field. Its IssuerEpoch field holds SSOProvider.Changed, and its
-// BindingEpoch field holds SSOAccount.ID. The token becomes invalid when either value no longer
-// matches, that is, when the provider or the account changes.
+// Users can log in through their organization's identity provider (single sign-on, SSO). A user is
+// bound to at most one account at the provider, and vice versa.
+//
+// A token from an SSO login becomes invalid when the provider or the account changes. To detect a
+// change, the token stores SSOProvider.Changed in Token.IssuerEpoch, and SSOAccount.ID in
+// Token.BindingEpoch. Token.Binding stays empty.
 
 // SSOProvider is the OpenID Connect provider through which users log in. When applied as a command,
 // it replaces the previous provider.
@@ -79,8 +80,8 @@ func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
 
-// SSOAccountOf looks up an SSO account by issuer and subject. The lookup index is not protected by
-// a MAC, so SSOAccountOf also compares the issuer and subject stored in the account.
+// SSOAccountOf looks up an SSO account by issuer and subject. It checks both values against the
+// account that it finds, because the lookup index is not protected by a MAC.
 func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
 	a, ok := s.SSOAccount(index.User)

@@ -3,9 +3,9 @@ package fsm
 import "slices"
 
 // PrincipalStop atomically disables a principal and requests emergency rotations of the listed
-// secrets. Each rotation revokes the old value as soon as the new value is current. It does not
-// wait for the grace period, or for clients that still use the old value. Secrets that have no
-// rotation configured are skipped, so that they cannot prevent the principal from being disabled.
+// secrets. An emergency rotation revokes the old value as soon as the new value is current, without
+// waiting for the grace period or for clients. Secrets without a configured rotation are skipped,
+// and do not fail the command.
 type PrincipalStop struct {
 	Disable PrincipalDisable
 	Rotate  []RotationRun
@@ -89,13 +89,13 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		}
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
-		// Mark the current version as exposed to the principal. Skip this if the command repeats an
-		// earlier PrincipalStop whose rotation is still running, because that rotation's value was
-		// created after the principal was disabled.
+		// Record that the principal may know the current version. Skip this if an earlier
+		// PrincipalStop disabled the same principal and its rotation is still running, because the
+		// principal cannot know the new value.
 		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
-			// Request a new rotation, unless the running attempt has a new value that is not
-			// current yet. The principal cannot have read such a value.
+			// Request a new rotation, unless the running attempt is about to activate a new value,
+			// which the principal cannot have read.
 			r.Requested = r.Requested || !r.Attempt.Pending()
 		}
 		t.putRotation(&r)

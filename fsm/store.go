@@ -22,8 +22,8 @@
 // last change, and is set by Apply. A field named MAC authenticates the object; see MACed. A field
 // named By holds the principal who made the change.
 //
-// A command (a Body) reports failure with a Code in its Result, not with an error. Constants and
-// functions whose names begin with Obj give the database keys of stored objects, for use in
+// A command reports failure through Result.Code, not through an error. Constants and functions with
+// the prefix Obj, such as ObjUser, give the database keys of stored objects. Use these keys in
 // Read.Object and with Store.Index.
 package fsm
 
@@ -91,8 +91,8 @@ type Store struct {
 	highestLevel uint32 // highest feature level that this build supports
 
 	// mu guards the committed state. Apply and Restore hold the write lock while they publish
-	// changes. All reads under one read lock therefore see the state after the same Raft entry, and
-	// a reader never caches an outdated object.
+	// changes. A reader that holds the read lock therefore sees a consistent state, and never
+	// caches an outdated object.
 	mu        sync.RWMutex
 	db        *db.DB
 	cache     *db.Cache
@@ -107,9 +107,9 @@ type Store struct {
 
 	exporting sync.Mutex // allows one Export at a time
 
-	// The applying mutex is held by everything that writes to the database: Apply, Restore,
-	// StoreConfiguration and BootstrapRestored. Taking a snapshot also holds it, because that may
-	// advance the stored position.
+	// The `applying` mutex serializes writes to the database: Apply, Restore, StoreConfiguration
+	// and BootstrapRestored. Snapshots also lock it, because taking one may update the stored
+	// position.
 	applying sync.Mutex
 	// The following fields are guarded by the applying mutex.
 	auditWriter auditlog.Writer

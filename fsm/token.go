@@ -20,8 +20,8 @@ type Token struct {
 	MAC        []byte
 
 	// Issuer and the following fields are set when a workload logs in through an external identity
-	// provider. The token becomes invalid when its issuer or claim binding is deleted or recreated.
-	// Single sign-on logins also use IssuerEpoch and BindingEpoch (see sso.go).
+	// provider. Deleting or recreating the Issuer or ClaimBinding object that they name invalidates
+	// the token. Single sign-on logins also use IssuerEpoch and BindingEpoch (see sso.go).
 	Issuer       string
 	IssuerEpoch  uint64
 	Binding      string
@@ -41,10 +41,9 @@ type storedToken struct {
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
 
-// revocationCount counts how often all tokens, or all credentials, of a principal have been
-// revoked. Each token or credential stores the count at the time it was issued, and is valid only
-// while the count is unchanged. Incrementing the count therefore revokes all of them with one
-// write.
+// revocationCount holds the counters that revoke all tokens, or all credentials, of a principal
+// with one write. Each token or credential stores the counter's value from when it was issued, and
+// becomes invalid when the counter is incremented.
 type revocationCount struct {
 	Tokens      uint64
 	Credentials uint64 // revocation count for client certificates and secret IDs
@@ -67,7 +66,7 @@ type Login struct {
 	// If the issuer's assertions are single-use, the hash is stored until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
-	// earliest time at which the token or certificate behind Assertion could have been used
+	// earliest time at which the workload's token or certificate could have been used to log in
 	AssertionIssued int64
 	// ReplaceToken allows another login with a secret ID that was already used. The new token
 	// replaces the token from the earlier login. The secret ID and the earlier token must still be
@@ -120,9 +119,10 @@ func revocationsOf(f finder, principal string) revocationCount {
 	return revocationCount{}
 }
 
-// alive reports whether an object is not revoked. Tokens, client certificates and secret IDs are
-// revoked through their principal's revocationCount. A token is also revoked when the issuer,
-// binding or credential that it was issued for is deleted. Other objects are never revoked.
+// alive returns false if the object has been revoked. Tokens, client certificates and secret IDs
+// are revoked by incrementing their principal's revocationCount. A token is also revoked by
+// deleting the issuer, claim binding or credential used to obtain it. Other objects are never
+// revoked.
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
@@ -165,13 +165,10 @@ func readAlive[T any](s *Store, name string) (T, bool) {
 // putToken stores a token for an enabled principal. It checks the token's expiry again, rather than
 // trusting the node that proposed the command.
 func (t *tx) putToken(token Token) Code {
-	if !isHash(token.Hash) || !isIdentity(token.Principal) || token.MaxExpires < token.Expires {
+	if !isHash(token.Hash) {
 		return CodeInvalid
 	}
-	if token.Expires <= t.time {
-		return CodeExpired
-	}
-	if code := t.enabled(token.Principal); code != CodeOK {
+	if code := t.checkCaller(token); code != CodeOK {
 		return code
 	}
 	name := ObjToken(token.Hash)
@@ -182,6 +179,17 @@ func (t *tx) putToken(token Token) Code {
 	t.put(name, &storedToken{Token: token, Revocations: revocationsOf(t, token.Principal).Tokens})
 	t.setExpiry(token.Expires+millis(TokenRetention), name)
 	return CodeOK
+}
+
+// checkCaller checks that the token's principal is enabled and that the token has not expired.
+func (t *tx) checkCaller(token Token) Code {
+	if !isIdentity(token.Principal) || token.MaxExpires < token.Expires {
+		return CodeInvalid
+	}
+	if token.Expires <= t.time {
+		return CodeExpired
+	}
+	return t.enabled(token.Principal)
 }
 
 // dropToken revokes one token. It returns false if the token was absent or already revoked.
@@ -203,6 +211,18 @@ func (b *Login) apply(t *tx) outcome {
 	if b.ReplaceToken {
 		return b.replaceToken(t)
 	}
+	out := b.authenticate(t)
+	if out.Code != CodeOK {
+		return out
+	}
+	if code := t.putToken(b.Token); code != CodeOK {
+		return reject(code)
+	}
+	return out
+}
+
+// authenticate checks the credential of a login, and records its use.
+func (b *Login) authenticate(t *tx) outcome {
 	out := done()
 	if t.firstAttempt != nil {
 		if !bytes.Equal(t.firstAttempt.ClientKey, b.ClientKey) {
@@ -271,9 +291,6 @@ func (b *Login) apply(t *tx) outcome {
 		}
 		out.Duplicate, out.replaced = out.Duplicate || first.Duplicate, out.replaced || first.replaced
 	}
-	if code := t.putToken(b.Token); code != CodeOK {
-		return reject(code)
-	}
 	return out
 }
 
@@ -291,6 +308,9 @@ func (b *Login) replaceToken(t *tx) outcome {
 	case have.Expires <= t.time:
 		return reject(CodeExpired)
 	}
+	if t.cmd.Attempt < have.Replaced { // the client has given up on this request, and has made another
+		return reject(CodeRequestReused)
+	}
 	old := find[storedToken](t, ObjToken(have.UsedToken))
 	if old == nil || !alive(t, old) || old.Token.Expires <= t.time || !bytes.Equal(have.UsedClient, b.ClientKey) {
 		return reject(CodeUsed)
@@ -301,7 +321,7 @@ func (b *Login) replaceToken(t *tx) outcome {
 	t.retainToken(ObjToken(b.Token.Hash), old.LeasesUntil)
 	t.dropToken(have.UsedToken)
 	used := *have
-	used.UsedToken, used.Changed = b.Token.Hash, t.index
+	used.UsedToken, used.Replaced, used.Changed = b.Token.Hash, t.cmd.Attempt, t.index
 	t.put(name, &used)
 	t.recordUse(name)
 	return done()
@@ -363,8 +383,8 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// revokeTokensExcept revokes all tokens of a principal except one. It does not update the kept
-// token's Changed index, so that in-flight requests made with that token still succeed.
+// revokeTokensExcept revokes all tokens of a principal, except the token whose hash is `keep`. That
+// token's Changed field stays the same, so that its in-flight requests still succeed.
 func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)
@@ -377,8 +397,8 @@ func (t *tx) revokeTokensExcept(name string, keep []byte) {
 }
 
 // A job can run for longer than its token is valid. A token that has obtained or renewed a lease is
-// therefore retained until the lease's maximum expiry. After it expires, the token can only renew
-// and revoke leases, and log out. A revoked token can do nothing.
+// therefore retained until the lease's maximum expiry. Once the token has expired, it can only
+// renew and revoke leases, and log out. A revoked token can do nothing.
 
 // deleteAt returns the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
@@ -392,8 +412,7 @@ func (s *Store) LeasesUntil(hash []byte) int64 {
 	return t.LeasesUntil
 }
 
-// retainTokenForLease keeps the token that authorized the current command stored until the lease's
-// maximum expiry.
+// retainTokenForLease delays the deletion of the caller's token until the lease's maximum expiry.
 func (t *tx) retainTokenForLease(l *Lease) {
 	for _, read := range t.cmd.Reads {
 		if strings.HasPrefix(read.Object, ObjToken(nil)) {
@@ -432,9 +451,9 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	case *LeaseRenew:
 		return held(b.ID)
 	case *LeaseRevoke:
-		// An expired token may revoke all leases of its own login. The exception is a token
-		// obtained through an external identity provider. Such a token shares its LoginScope with
-		// later logins, whose leases would be revoked too.
+		// An expired token may revoke all leases of its own login. Tokens obtained through an
+		// external identity provider may not, because they share their LoginScope with later
+		// logins, whose leases would be revoked too.
 		if b.Of == LeasesOfLogin {
 			return o.Token.Issuer == "" && b.Name == LoginScope(o.Token)
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// tx is the transaction that applies one Raft entry. An entry contains several commands, also
-// called records. Reads go through three layers: the staged changes of the current command, the
-// changes of earlier successful commands in the entry, and the committed state.
+// tx is the transaction that applies one Raft entry, which contains several commands (also called
+// records). A read looks first at the current command's staged changes, then at the changes of
+// earlier successful commands in the entry, and last at the committed state.
 type tx struct {
 	s           *Store
 	index, term uint64
@@ -46,8 +46,8 @@ type staged struct {
 	object object
 }
 
-// batchOf returns the entry's Pebble batch. It is not a method, and tx.batch has type any, because
-// exposing Pebble's types would slow down the builds of importing packages (see db.Pebble).
+// batchOf returns the entry's Pebble batch. It is a function rather than a method, because Pebble's
+// types in fields or method signatures would slow down builds (see db.Pebble).
 func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
 
 func newTx(s *Store, index, term uint64) *tx {
@@ -169,14 +169,13 @@ func (t *tx) commit() {
 	}
 }
 
-// changesMembers reports whether the Raft entry changed the member list or the Cluster object,
-// which nodes use to authenticate each other. Such changes are flushed to disk before waiters are
-// notified.
+// changesMembers reports whether the Raft entry changed a Member or the Cluster object. Nodes need
+// these objects to authenticate each other, so the changes are flushed to disk before waiting
+// goroutines are notified.
 //
-// Unlike other changes, these cannot be left to Raft log replay. A restarted node replays entries
-// only after its peers confirm that the entries are committed, and it needs the peers' public keys
-// to contact them. If all nodes lost power with those keys only in memory, they could never elect a
-// leader.
+// Replaying the Raft log after a restart cannot recover these changes, because a node needs its
+// peers' public keys before replay can start. If all nodes lost power before flushing the keys,
+// they could never elect a leader.
 func (t *tx) changesMembers() bool {
 	return slices.ContainsFunc(t.order, func(name string) bool {
 		return name == ObjCluster || strings.HasPrefix(name, ObjMember(""))

@@ -30,9 +30,8 @@ func vaultOf(purpose string) (name string, ok bool) { return strings.CutPrefix(p
 // MACDomain implements MACed.
 func (Vault) MACDomain() string { return "hizo/mac/vault/1" }
 
-// MACBody implements MACed. It covers only the name. Generation is omitted because Apply changes
-// that field and cannot compute a new MAC. The vault's keys need no MAC, because they are stored
-// with authenticated encryption.
+// MACBody implements MACed. It covers only the vault's name. The Generation field is omitted,
+// because Apply changes it and cannot compute a new MAC.
 func (v Vault) MACBody() []byte { return tuple(nil).text(v.Name) }
 
 // Vault returns the named vault, and whether it exists.

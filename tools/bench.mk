@@ -8,7 +8,15 @@ bench-tool:
 $(TOOLS)/etcd: tools/etcd/go.mod
 	$(GO) -C tools/etcd build -o ../../$@ go.etcd.io/etcd/server/v3
 
-# BEFORE=COMMIT compares with that commit in the scenarios throughput, http and sizing.
+# Vault comes from conda-forge. VAULT=PATH uses another binary, and VAULT= leaves Vault out.
+VAULT_VERSION := 2.0.1
+VAULT ?= $(TOOLS)/vault-$(VAULT_VERSION)/bin/vault
+
+$(TOOLS)/vault-%/bin/vault:
+	@command -v micromamba >/dev/null || { echo 'micromamba is missing: install it, or set VAULT=PATH or VAULT='; exit 1; }
+	micromamba create -y -q -p $(abspath $(TOOLS))/vault-$* --override-channels -c conda-forge vault==$*
+
+# BEFORE=COMMIT compares with that commit in the scenarios starts, throughput, http and sizing.
 # $(call build_at,PACKAGE) builds the target from the commit in its stem.
 define build_at
 rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
@@ -19,11 +27,20 @@ endef
 $(TOOLS)/hizod-at-%:
 	$(call build_at,./cmd/hizod)
 
+$(TOOLS)/hizo-at-%: export CGO_ENABLED := 0
+$(TOOLS)/hizo-at-%:
+	$(call build_at,./cmd/hizo)
+
 $(TOOLS)/bench-at-%:
 	$(call build_at,./chaos/bench)
 
 HIZOD_BEFORE := $(BEFORE:%=$(TOOLS)/hizod-at-%)
+HIZO_BEFORE  := $(BEFORE:%=$(TOOLS)/hizo-at-%)
 BENCH_BEFORE := $(BEFORE:%=$(TOOLS)/bench-at-%)
+
+bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## Compare job starts and bursts with Vault, and write docs/bench.md; BEFORE=COMMIT adds that commit (6 minutes)
+	@tools/install-deps.sh --require softhsm2
+	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out docs/bench.md $(ARGS)
 
 bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write docs/bench.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2

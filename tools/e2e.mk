@@ -28,6 +28,9 @@ e2e-planted-bugs: ## Check that the chaos tests find the bugs of chaos/BUGS.md
 e2e-dos: ## Check that clients are served during a denial-of-service attack
 	@$(MAKE) bench-dos ARGS='-each=false -growth 0 -rounds 45 $(ARGS)'
 
+e2e-burst: hizod bench-tool ## Start 1,000 jobs at once, and fail if a job fails or the leader changes; ARGS='-jobs 10000'
+	$(TOOLS)/bench starts -only burst -jobs 1000 $(ARGS)
+
 e2e-soak: hizod bench-tool ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
 	$(TOOLS)/bench soak $(ARGS)

@@ -14,9 +14,8 @@ import (
 )
 
 // A follower forwards its clients' connections to the leader (see Splicer). All forwarded
-// connections share one TLS stream to the leader's peer port. Opening a stream costs two HSM
-// signatures. If each connection had its own stream, unauthenticated clients could overload the
-// HSMs just by connecting.
+// connections share one TLS stream, because opening a stream costs two HSM signatures. With one
+// stream per connection, unauthenticated clients could overload the HSMs just by connecting.
 //
 // gRPC multiplexes the connections on this stream, with one streaming call per connection. The
 // first message of a call holds the client's address. Later messages carry the connection's bytes,
@@ -31,8 +30,8 @@ const (
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
 // maxForwarded is the maximum number of connections that one follower may forward to the leader at
-// once. It is deliberately higher than the API's connection limit, so that the leader, not the
-// follower, decides which clients to reject.
+// once. It is higher than the API's connection limit, so that the leader decides which clients to
+// reject.
 const maxForwarded = 8192
 
 // gRPC flow control windows in bytes, for one forwarded connection and for all of them together.
@@ -120,8 +119,7 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 	return a, nil
 }
 
-// clientWriteTimeout is the timeout for writing the leader's response to a client whose connection
-// this node forwards.
+// clientWriteTimeout is the timeout for relaying the leader's response to a client.
 const clientWriteTimeout = 30 * time.Second
 
 // timeoutConn is a client connection with a write timeout. A client that stops reading is

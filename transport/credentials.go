@@ -30,9 +30,9 @@ func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	return info.Peer, ok
 }
 
-// Credentials returns gRPC transport credentials for the streams of this package, which have
-// already completed their TLS handshake. The credentials reject any other connection, so a wrong
-// dialer or listener cannot lead to plaintext.
+// Credentials returns gRPC transport credentials for *Stream connections, which have already
+// completed their TLS handshake. Any other connection is rejected, so that using the wrong dialer
+// or listener cannot expose plaintext.
 func (*Mux) Credentials() credentials.TransportCredentials { return streamCredentials{} }
 
 type streamCredentials struct{}

@@ -18,26 +18,25 @@ import (
 )
 
 // In TLS 1.3, the server signs the handshake before it knows who the client is. A node's long-term
-// identity key is in an HSM, which unauthenticated callers could overload with handshakes. A node
-// therefore signs incoming handshakes with a short-lived in-memory key, called the delegated key.
-// The calling node signs with its identity key. The nodes send, in order:
+// identity key is in an HSM, which unauthenticated callers could overload with handshakes. The
+// called node therefore signs with a short-lived in-memory key, the "delegated key". The caller
+// signs with its own identity key. The nodes send, in order:
 //
 //	called node  certificates of the delegated key (signed by the identity key) and the identity key
 //	caller       certificate of its identity key
 //	called node  to a non-member: admitted (1 byte)
 //	             to a member:     confirmed (1 byte), length (2 bytes), confirmation
 //
-// A confirmation is a second X.509 certificate for the delegated key, signed by the identity key
-// and valid only for this stream. The called node issues it once it knows that the caller is a
-// member. Authentication between members therefore always rests on a fresh signature by the
-// identity key, and does not depend on clocks. Only a joining node relies on the first certificate
-// and its validity dates.
+// A confirmation is a second X.509 certificate for the delegated key. The called node signs it with
+// its identity key once it knows that the caller is a member. The confirmation is valid only for
+// this stream, so members can authenticate each other without relying on their clocks. A joining
+// node gets no confirmation, and checks the validity dates of the first certificate instead.
 
 const (
 	delegatedName = "hizo delegated key" // subject of the certificate
 
-	// delegationValidity is how long a delegated key's certificate is valid, both before and after
-	// its creation time. The period before allows for clock skew.
+	// delegationValidity is how long a delegated key's certificate is valid after its creation. The
+	// certificate is also backdated by the same amount, to allow for clock skew.
 	delegationValidity = 4 * time.Hour
 	delegateEvery      = time.Hour
 )
@@ -71,9 +70,8 @@ func isCertified(cert, identity *x509.Certificate, name string) bool {
 		identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// rotateDelegatedKey generates a new delegated key, unless the current key is younger than
-// delegateEvery. It uses the absolute value of the key's age, so that it also rotates the key after
-// the clock was set back.
+// rotateDelegatedKey generates a new delegated key if the current key is at least delegateEvery
+// old. The age is taken as an absolute value, in case the clock was set back.
 func (m *Mux) rotateDelegatedKey() error {
 	if have := m.delegated.Load(); have != nil &&
 		m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {
@@ -108,9 +106,8 @@ func (m *Mux) delegateLoop() {
 	}
 }
 
-// serverKey returns the fingerprint of the identity key of the node that was dialed. That key must
-// have signed either the TLS handshake itself, or the short-lived delegated key that signed the
-// handshake.
+// serverKey returns the fingerprint of the dialed node's identity key. The identity key must have
+// signed the TLS handshake, either directly or through a short-lived delegated key.
 func serverKey(state tls.ConnectionState) ([32]byte, error) {
 	if chain := state.PeerCertificates; len(chain) > 1 {
 		if !isCertified(chain[0], chain[1], delegatedName) {
@@ -121,8 +118,8 @@ func serverKey(state tls.ConnectionState) ([32]byte, error) {
 	return peerKey(state)
 }
 
-// streamName returns a TLS channel binding: a value that both ends derive independently, and that
-// is unique to the stream (RFC 8446, section 7.5).
+// streamName returns a value that uniquely identifies the TLS stream, and that both ends can
+// compute (a channel binding; RFC 8446, section 7.5).
 func streamName(state tls.ConnectionState) (string, error) {
 	b, err := state.ExportKeyingMaterial("EXPORTER-hizo-confirmation-v1", nil, 32)
 	return fmt.Sprintf("%x", b), err

@@ -43,8 +43,8 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	if err != nil {
 		return nil, err
 	}
-	// Look the member up again, in case it was removed during the dial. Mux.deliver does the same
-	// for incoming streams. If the member is removed later, Drop closes the stream.
+	// Look the member up again, in case it was removed during the dial. If the member is removed
+	// later, Mux.Drop closes the stream.
 	if again, ok := m.cfg.Directory.Peer(id); !ok || again.Key != peer.Key {
 		s.abort()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)

@@ -28,7 +28,7 @@ type GossipConfig struct {
 	Seeds    []string       // gossip addresses to try in addition to the members' addresses
 
 	PeerAddr string // address of this node's peer port, advertised to the other nodes
-	// reports whether id is a cluster member; must not block or call methods of Gossip
+	// Admit reports whether id is a cluster member. It must not block or call methods of Gossip.
 	Admit  func(id string) bool
 	Logger *slog.Logger
 
@@ -45,8 +45,8 @@ type Gossip struct {
 	ring *memberlist.Keyring
 	meta []byte
 
-	// mu guards the alive map. Never call memberlist while holding mu. Memberlist's callbacks
-	// acquire mu while memberlist holds its own locks, so that could deadlock.
+	// mu guards the `alive` map. Calling memberlist while holding mu can deadlock, because
+	// memberlist's callbacks acquire mu under memberlist's own locks.
 	mu sync.Mutex
 	// alive maps the IDs of the other live nodes to their peer addresses. The address is "" if the
 	// node's metadata has an unknown format.
@@ -57,9 +57,9 @@ type Gossip struct {
 var ErrGossipKey = errors.New("gossip keys are 32 bytes")
 
 // NewGossip opens the gossip port. Call Join to contact the other members. NewGossip returns
-// ErrGossipKey for an invalid key. It returns ErrMeta unless cfg.PeerAddr is at most 200 bytes of
-// printable ASCII without spaces. It also returns an error if a required field is missing or the
-// port can't be opened.
+// ErrGossipKey for an invalid key, and ErrMeta for an invalid cfg.PeerAddr. (A valid address has at
+// most 200 bytes of printable ASCII, without spaces.) It also fails if a required field is missing
+// or the port cannot be opened.
 func NewGossip(cfg GossipConfig) (*Gossip, error) {
 	if cfg.ID == "" || cfg.Label == "" || cfg.Admit == nil || len(cfg.CIDRs) == 0 || len(cfg.Keys) == 0 {
 		return nil, errors.New("gossip needs ID, Label, Keys, Admit and CIDRs (gossip.allow in the configuration)")

@@ -13,8 +13,7 @@ type delegate struct{ g *Gossip }
 var errNotAdmitted = errors.New("no member by that name")
 
 // NotifyAlive keeps nodes that are not cluster members out of memberlist's node list. The local
-// node is always accepted, as memberlist requires, even before it has applied the Raft entry that
-// made it a member.
+// node is always accepted, because memberlist requires that.
 func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == d.g.cfg.ID || d.g.cfg.Admit(n.Name) {
 		return nil
@@ -22,8 +21,8 @@ func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	return errNotAdmitted
 }
 
-// NotifyMerge rejects another node's list of nodes if it contains no known member. Unknown names
-// alongside known ones are acceptable, because this node may not have heard of a new member yet.
+// NotifyMerge rejects another node's member list if the list contains no known member. One known
+// member is enough, because this node may not have heard of new members yet.
 func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	for _, n := range nodes {
 		if d.NotifyAlive(n) == nil {

@@ -47,8 +47,8 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 
 func (p *gossipPort) serve() {
 	slots := limit.NewPublicSlots(gossipConnections)
-	// The set of known networks is empty, so the CPU budget also applies to cluster members. That
-	// does no harm, because a member connects only about twice a minute.
+	// The set of exempt networks is empty, so cluster members are subject to the CPU limit too.
+	// They stay well below it, because a member connects only about twice a minute.
 	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil))
 	for {
 		select {

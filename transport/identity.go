@@ -63,9 +63,9 @@ var (
 )
 
 // Fingerprint returns the SHA-256 of a public key's PKIX SubjectPublicKeyInfo (RFC 5280, section
-// 4.1.2.7). The key is re-encoded, so its fingerprint does not depend on how a certificate encodes
-// it. For an unsupported key, Fingerprint returns all zeros. Every check rejects that value, and a
-// Directory must not contain it.
+// 4.1.2.7). The key is re-encoded first, so the result does not depend on a certificate's encoding.
+// For an unsupported key, the result is all zeros, which is never a valid fingerprint and must not
+// appear in a Directory.
 func Fingerprint(pub crypto.PublicKey) [32]byte {
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
@@ -75,9 +75,9 @@ func Fingerprint(pub crypto.PublicKey) [32]byte {
 }
 
 // peerKey returns the fingerprint of the key with which the other node signed the TLS 1.3 handshake
-// (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate. The names
-// in it prove nothing, because the node chose them itself. Checking its validity dates would keep a
-// cluster from starting after a long shutdown.
+// (CertificateVerify, RFC 8446, section 4.4.3). The certificate's names are ignored, because the
+// node chose them itself. Its validity dates are ignored too, so that a cluster can start after a
+// long shutdown.
 func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)

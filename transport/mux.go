@@ -5,10 +5,9 @@
 // A node authenticates another node by its public key, which is pinned in the member list
 // (Directory). Certificate dates are ignored between members.
 //
-// Each stream is checked against the Directory twice: during the handshake, and again after the Mux
-// has added the stream to its list of open streams. To disconnect a member, first remove it from
-// the Directory and then call Mux.Drop. This order ensures that even a stream that is being opened
-// concurrently is closed.
+// To disconnect a member, first remove it from the Directory and then call Mux.Drop. This also
+// closes streams that are still being opened, because each stream is checked against the Directory
+// again after the Mux has registered it.
 //
 // This package writes nothing to disk, so a crash loses only connections.
 package transport
@@ -46,7 +45,8 @@ type Config struct {
 	Signer    crypto.Signer
 	Directory Directory
 	Logger    *slog.Logger
-	// used for the validity dates of short-lived TLS certificates; default time.Now
+	// Clock is used for the validity dates of short-lived TLS certificates. The default is
+	// time.Now.
 	Clock func() time.Time
 
 	HandshakeTimeout time.Duration // maximum time to authenticate a new connection; default 5 s
@@ -66,8 +66,8 @@ type Mux struct {
 	cert   tls.Certificate // self-signed certificate for the identity key
 
 	delegated atomic.Pointer[tls.Certificate] // certificate for the in-memory key that signs incoming handshakes
-	// The untrusted map holds a *rate.Limiter for each unapproved or quarantined member, by ID. It
-	// limits how many HSM signatures such a member can trigger by connecting.
+	// The `untrusted` map holds a *rate.Limiter for each unapproved or quarantined member, keyed by
+	// member ID. Each limiter bounds the HSM signatures that the member can trigger by connecting.
 	untrusted sync.Map
 
 	raft, peers, joiners *acceptQueue
@@ -348,8 +348,8 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 		if !ok || peer.ID == "" {
 			return Peer{}, fmt.Errorf("key %s: %w", shortFingerprint(key), ErrNotMember)
 		}
-		// A node with a Raft stream can depose leaders and append to logs, so non-voters are not
-		// allowed to open one.
+		// Non-voters may not open a Raft stream, because it would let them depose the leader and
+		// append log entries.
 		if state.NegotiatedProtocol == protoRaft && !peer.Raft {
 			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, shortFingerprint(key), ErrNoRaft)
 		}

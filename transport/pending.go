@@ -10,9 +10,8 @@ import (
 )
 
 // pending holds the connections whose TLS handshake is in progress, oldest first. When the list is
-// full, a new connection evicts the oldest connection of the network with the most handshakes. An
-// attacker who opens idle connections thus evicts only their own connections. A member's handshake
-// takes only milliseconds, so it still succeeds.
+// full, the network with the most handshakes loses its oldest connection. An attacker who opens
+// idle connections therefore evicts only their own.
 type pending struct {
 	mu       sync.Mutex
 	limit    int

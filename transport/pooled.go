@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// pooled is a Raft stream that reconnects if the other end closed it while it was idle in the raft
-// library's connection pool. Replacing an idle stream loses no data, because the library waits for
-// the response to each request. Without reconnecting, a candidate would send its vote requests on
-// dead streams after its peers had restarted. The candidate would miss their votes, because the
-// library does not retry vote requests.
+// pooled is a Raft stream that reconnects if the peer closed it while it was idle in the raft
+// library's connection pool. No data is lost, because an idle stream has no outstanding request.
+//
+// Without reconnecting, a Raft candidate would miss the votes of peers that have restarted. Its
+// vote requests would fail on the closed streams, and the raft library does not retry them.
 //
 // Raft uses a pooled connection from one goroutine at a time.
 type pooled struct {

@@ -25,22 +25,23 @@ type SpliceConfig struct {
 	// node serves them, for example because it is the leader or knows of no leader. Leader must not
 	// block.
 	//
-	// If the `port` result is not empty, it is the address of the leader's client port, and
-	// connections are forwarded there instead of to the leader's peer port. This is a fallback for
-	// nodes that are not allowed to forward over the peer port. The leader then sees this node's
-	// address instead of the client's.
+	// A non-empty `port` result is the address of the leader's client port. Connections are then
+	// forwarded to that address instead of the leader's peer port, and the leader does not learn
+	// the clients' addresses. This is a fallback for nodes that are not allowed to forward over the
+	// peer port.
 	Leader func() (id, port string)
 	// Changed returns a channel that is closed when the leader changes.
 	Changed func() <-chan struct{}
 
 	// Browsers is set if the listener serves the web UI. Connections are then forwarded to the
-	// leader's Mux.Browsers, and the Leader function must return an empty port. A browser cannot
-	// find the leader by itself. So when this node starts forwarding, the Splicer closes the
-	// locally served connections within a second, which makes the browsers reconnect.
+	// leader's Mux.Browsers, and the Leader function must return an empty port.
+	//
+	// Within a second after this node starts forwarding, the Splicer closes the browser connections
+	// that it was serving locally. The browsers then reconnect and are forwarded to the leader.
 	Browsers bool
 	// Leaderless reports whether this node currently knows of no leader. It is required if Browsers
-	// is set, and must not block. A single late heartbeat can briefly cause that state, so
-	// forwarded browser connections are closed only if the state lasts for leaderlessGrace.
+	// is set, and must not block. Forwarded browser connections are closed only after the node has
+	// been without a leader for leaderlessGrace, so that one late heartbeat does not close them.
 	Leaderless func() bool
 
 	MaxConns int // maximum connections forwarded at once; default 8192
@@ -64,8 +65,8 @@ type Splicer struct {
 
 	mu   sync.Mutex
 	path *path // route to the current leader; nil if this node serves connections itself
-	// The lost field is the time since which this node has known no leader. It is set only while
-	// the route to the previous leader is still open.
+	// The `lost` field is the time since which this node has known of no leader. The field is set
+	// only while the route to the previous leader is still open.
 	lost time.Time
 
 	localConns sync.Map // set of open *localConn
@@ -155,8 +156,8 @@ func (c *localConn) Close() error {
 	return c.Conn.Close()
 }
 
-// forward forwards a connection to the leader in the background. If the connection limit is
-// reached, it closes a connection of the client that has the most.
+// forward forwards a connection to the leader in the background. At the connection limit, the
+// client with the most connections loses one.
 func (s *Splicer) forward(p *path, conn net.Conn) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	reject := func() {
@@ -300,10 +301,9 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 	return nil
 }
 
-// The leader's client address may lead back to this node, for example if it is the address of a
-// load balancer. This node would then accept a connection that it dialed itself, and forward it
-// again in an endless loop. To prevent that, it remembers the connections that it dials, and serves
-// them locally.
+// The leader's client address may lead back to this node, for example through a load balancer. This
+// node would then forward its own connection again, in an endless loop. To prevent the loop, the
+// node remembers the connections that it dials, and serves them locally if they come back.
 
 // dial connects to the leader's client port.
 func (p *path) dial(ctx context.Context) (net.Conn, error) {

@@ -10,14 +10,13 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// admitted is the first byte that a Mux sends on an incoming stream, to signal that it has accepted
-// the stream. In TLS 1.3, the dialer finishes its handshake before the other node has checked the
-// dialer's certificate (RFC 8446, section 4.4.4). Without this byte, the dialer would learn of a
-// rejection only when its first call fails.
+// admitted is the byte that a Mux sends first to signal that it has accepted an incoming stream.
+// The dialer needs this signal, because a TLS 1.3 client finishes its handshake before the server
+// has checked the client's certificate (RFC 8446, section 4.4.4).
 const admitted = 0x01
 
-// confirmed is sent instead of the admitted byte when a confirmation certificate follows
-// (delegation.go).
+// confirmed is sent instead of the `admitted` byte when a second certificate follows; see
+// delegation.go.
 const confirmed = 0x02
 
 // Stream is an authenticated TLS connection between two nodes, incoming or outgoing.
@@ -108,8 +107,8 @@ func (r *registry) close() {
 	r.abort(func(*Stream) bool { return true })
 }
 
-// acceptQueue is a net.Listener that is fed from a channel. A Mux has one for each stream protocol,
-// and for the client connections that other members forward.
+// acceptQueue is a net.Listener that is fed from a channel. A Mux has one acceptQueue per stream
+// protocol, plus queues for the client connections that other members forward.
 type acceptQueue struct {
 	addr    net.Addr
 	queue   chan net.Conn

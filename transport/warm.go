@@ -7,9 +7,8 @@ import (
 )
 
 // spareStreams keeps one idle Raft stream open to each other member, to speed up elections.
-// Followers do not talk to each other while there is a leader. Without spare streams, each election
-// would therefore start with TLS handshakes, which need a slow HSM signature at each end. A spare
-// stream that has broken is replaced by the next call to Mux.Warm.
+// Followers have no other Raft traffic between them, so each election would otherwise start with
+// slow, HSM-signed TLS handshakes. Mux.Warm replaces broken spare streams.
 type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
@@ -96,9 +95,9 @@ func (w *spareStreams) put(id string, s *Stream) {
 	if old != nil {
 		old.s.abort()
 	}
-	// Detect a broken stream by reading in the background. The other node sends nothing until it
-	// gets a request, so the read returns only when the stream breaks, or when spareStreams.take
-	// interrupts it by setting a deadline.
+	// Detect a broken stream by reading in the background. The other node sends nothing on an idle
+	// stream, so the read returns only if the stream breaks or spareStreams.take interrupts the
+	// read.
 	go func() {
 		n, err := s.Read(make([]byte, 1))
 		if n > 0 {

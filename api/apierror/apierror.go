@@ -1,6 +1,6 @@
 // Package apierror defines the errors that clients see. Each error has a reason, such as
-// NOT_LEADER. One table gives the gRPC code and the default message of each reason. The same table
-// maps internal errors and the state machine's result codes to reasons.
+// NOT_LEADER, which determines the gRPC code and the default message. The package also converts
+// internal errors and state machine result codes to client errors.
 package apierror
 
 import (
@@ -287,9 +287,8 @@ func From(err error) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
 	}
-	// A CodeError means that the state machine rejected a command that the node itself issued, for
-	// example during a backup. The client sees the specific reason only if it is temporary (gRPC
-	// code Unavailable), so that the client knows to retry.
+	// A CodeError means that the state machine rejected an internal command. If the failure is
+	// temporary (gRPC code Unavailable), report its reason, so that the client knows to retry.
 	if e, ok := errors.AsType[*cluster.CodeError](err); ok && reasons[byCode(e.Code)].code == codes.Unavailable {
 		return &Error{Reason: byCode(e.Code), Cause: err}
 	}
@@ -372,8 +371,8 @@ func LacksObject(err error) bool {
 	return e.Message == "" && (e.Reason == hizov1.ReasonNotFound || e.Reason == hizov1.ReasonExists)
 }
 
-// WithObject adds the name of the missing or existing object to err if LacksObject(err) is true. It
-// returns other errors unchanged. The object argument is a kind and a name, such as "secret ml/db".
+// WithObject adds an object name, such as "secret ml/db", to the message of err if LacksObject(err)
+// is true. Other errors are returned unchanged.
 func WithObject(err error, object string) error {
 	if !LacksObject(err) || object == "" {
 		return err

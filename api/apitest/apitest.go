@@ -154,8 +154,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// StartAny is like Start, for tests that work with any number of nodes. By default it starts one
-// node, which is much cheaper. In integration test runs it starts three.
+// StartAny is like Start, for tests that work with any number of nodes. It defaults to one node, or
+// to three nodes in integration test runs.
 func StartAny(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	opts.Nodes = cmp.Or(opts.Nodes, testenv.Size(1, 3))

@@ -34,9 +34,8 @@ type Params struct {
 	Threads uint8
 }
 
-// DefaultParams are the second recommended option of RFC 9106, section 4, but with one thread,
-// because a busy server has no idle cores. A password that was hashed with other parameters remains
-// valid. The new parameters apply when the user next changes the password.
+// DefaultParams follow the second recommended option of RFC 9106, section 4, but use only one
+// thread. Changing the parameters does not invalidate stored password hashes.
 var DefaultParams = Params{Memory: 64 << 10, Time: 3, Threads: 1}
 
 // Limits for the parameters of a stored hash. They are checked before the hash is computed.
@@ -158,17 +157,16 @@ func (p Params) check() error {
 
 func argon2id(password, salt []byte, p Params, length uint32) []byte {
 	size := uint64(p.Memory) << 10
-	// Free unused memory first, so that the hash's large allocation does not add to it.
+	// Free unused memory first, to keep the peak memory use low during the hash.
 	releaseMemory(size)
 	defer releaseMemory(size)
 	return argon2.IDKey(password, salt, p.Time, p.Memory, p.Threads, length)
 }
 
-// releaseMemory runs the garbage collector and returns unused memory to the kernel. Without it,
-// each hash would cost twice its memory: the large allocation of argon2 triggers a collection,
-// which then sets the next heap target to twice the live memory. The size argument is the hash's
-// memory in bytes. releaseMemory does nothing if the heap is so large that a collection would take
-// longer than the hash.
+// releaseMemory runs the garbage collector and returns unused memory to the kernel. Without this,
+// argon2's large allocation would double the collector's heap target. The `size` argument is the
+// memory cost of one password hash, in bytes. If the heap is large, releaseMemory does nothing,
+// because collecting would take longer than hashing.
 func releaseMemory(size uint64) {
 	scanned := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}}
 	if metrics.Read(scanned); scanned[0].Value.Uint64() < 2*size {
@@ -195,10 +193,9 @@ func (h *Hasher) Verify(ctx context.Context, hash string, password []byte) (bool
 	return h.verify(ctx, h.logins, hash, password)
 }
 
-// VerifyThrottled is like Verify, for a client from a network that has had no recent successful
-// login. All such clients together may use only half of the hashing capacity, and each network may
-// queue only a few calls. As a result, password guessing does not delay clients from known
-// networks.
+// VerifyThrottled is like Verify, but for clients from networks without a recent successful login.
+// These clients share at most half of the hashing capacity, so that password guessing cannot delay
+// other logins. Each network may queue only a few calls.
 func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash string, password []byte) (bool, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -230,7 +227,8 @@ func (h *Hasher) verify(ctx context.Context, l hashQueue, hash string, password 
 			return false, err
 		}
 	}
-	if len(password) > MaxPassword { // the fast response does not reveal whether the user exists
+	// returning early is safe: the timing is the same for known and unknown users
+	if len(password) > MaxPassword {
 		return false, nil
 	}
 	got, err := h.derive(ctx, l, password, want, uint32(len(want.key)))
@@ -253,10 +251,9 @@ func (h *Hasher) derive(ctx context.Context, l hashQueue, password []byte, p phc
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	// Two keyboards may encode the same password differently, so normalize it to Unicode NFC (RFC
-	// 8265, section 4.2.2). Use NFC.Append, because NFC.Bytes may return the caller's own slice,
-	// which the deferred clear would wipe. NFC at most triples the length (UAX #15), so the buffer
-	// is never reallocated.
+	// Normalize the password to Unicode NFC, because keyboards may encode the same text differently
+	// (RFC 8265, section 4.2.2). NFC at most triples the length (UAX #15), so Append never
+	// reallocates the buffer and `clear` wipes the only copy made here.
 	normal := norm.NFC.Append(make([]byte, 0, 3*len(password)), password...)
 	defer clear(normal)
 	return h.key(normal, p.salt, p.params, length), nil

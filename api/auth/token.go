@@ -24,10 +24,9 @@ const (
 	LinkCode       TokenKind = "hizol_" // the secret in a one-time link, carried in the URL fragment
 )
 
-// A token's text consists of the prefix, 43 random base-62 characters (256 bits), and a 6-character
-// CRC-32 (IEEE) of everything before it. The checksum adds no security. It lets the server reject
-// truncated or mistyped tokens without a lookup or an audit record. It also helps secret scanners
-// avoid false positives.
+// A token consists of a prefix, 43 random base-62 characters (256 bits), and a 6-character CRC-32
+// (IEEE) of the preceding text. The checksum adds no security, but lets the server and secret
+// scanners recognize malformed tokens without a lookup.
 const (
 	alphabet     = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	randomChars  = 43 // ⌈256 / log2(62)⌉ characters hold 256 bits
@@ -56,9 +55,9 @@ func NewToken(kind TokenKind) Token {
 // seedBytes is the minimum length of a token's seed.
 const seedBytes = 32
 
-// DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed always gives
-// the same token. This lets the cluster return the same token to a retried request, although it
-// stores only the token's hash. Anyone who knows the seed can compute the token.
+// DeriveToken computes a token from a secret seed of at least 32 bytes. The result is
+// deterministic, so a retried request can get the same token even though the token is not stored.
+// Anyone who knows the seed can compute the token.
 func DeriveToken(kind TokenKind, seed []byte) Token {
 	if len(seed) < seedBytes {
 		panic("auth: a token needs a seed of 32 bytes") // a shorter seed could be guessed

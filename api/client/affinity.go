@@ -10,10 +10,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Each watch ranks the nodes in its own random order (see Client.ranked) and prefers the first. If
-// that node fails, the watch moves to another node, and moves back once the preferred node is ready
-// again. If watches did not move back, a rolling restart would leave them all on the nodes that
-// restarted first. A watch resumes from its cursor, so it misses nothing when it moves.
+// Each watch ranks the nodes in its own random order (see Client.ranked) and connects to the first
+// node. If that node fails, the watch moves to another node, and moves back later. Moving back
+// keeps the watches evenly spread after a rolling restart. A watch misses no events when it moves.
 
 // affinity holds a call's order of preference among the nodes, and the node that the call currently
 // uses. It is only for calls that any node can serve.
@@ -54,9 +53,9 @@ func affinityOf(ctx context.Context) *affinity {
 // a preferred node.
 var errPreferredNodeReady = errors.New("a node that this watch prefers is ready again")
 
-// awaitPreferredNode polls the nodes that the watch prefers to its current node, and calls the
-// leave function when one of them is ready. The polling interval is jittered, so that the watches
-// do not all return to a restarted node at once.
+// awaitPreferredNode polls the nodes that the watch ranks above its current node, and calls `leave`
+// when one of them is ready. The interval has random jitter, so that watches do not all return to a
+// restarted node at once.
 func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave context.CancelCauseFunc) {
 	for {
 		timer := time.NewTimer(c.cfg.ReturnEvery/2 + rand.N(c.cfg.ReturnEvery))

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -40,6 +41,10 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 		defer cancel()
 	}
 	k := c.newCall(ctx, method)
+	if isOnlyCall(args) {
+		k.httpConns = map[string]*conn{}
+		defer k.closeHTTPConns()
+	}
 	searchStart := time.Now()
 	for {
 		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
@@ -60,11 +65,15 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 			c.openSpareConns(k.current)
 			return nil
 		}
-		if wait, ok := k.loginQueueWait(fromStatus(err, k.current)); ok && !bounded &&
-			time.Since(k.started)+wait < c.cfg.LoginQueue {
+		// Config.Timeout excludes time spent waiting for a busy node, for the login rate limit, or
+		// for CPU time on this machine.
+		wait, queued := k.rateLimitWait(fromStatus(err, k.current))
+		queued = (queued || c.newSilence(c.cfg.SuspectAfter).isOwnFault()) && time.Until(k.queueDeadline) > wait
+		if queued = k.awaitTurn(caller) || queued; queued && !bounded {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
 			defer cancel()
+			searchStart = time.Now()
 		}
 		if err := k.handleFailure(ctx, sent, err); err != nil {
 			return err
@@ -111,8 +120,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	if c.cfg.Sending != nil {
 		c.cfg.Sending(k.method)
 	}
-	var header metadata.MD
-	err = n.grpc.Invoke(out, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
+	header, err := n.invoke(out, k, args, reply, opts)
 	c.notice(header)
 	if err != nil {
 		if bad := unsendable(args, err); bad != nil {
@@ -143,18 +151,22 @@ type call struct {
 	last      error
 	notLeader *Error // the last NOT_LEADER response; reported if no leader is found
 
+	httpConns     map[string]*conn // the call's own connections by address; nil if it uses gRPC
+	queued        *conn            // the last attempt's connection, while a busy node keeps it in a queue
+	queueDeadline time.Time        // when the call gives up waiting in the queues of busy nodes
+
 	affinity  *affinity // preferred order of nodes; nil if only the leader can serve the call
 	hint      string    // leader address from the last response
 	found     string    // address of a newly discovered leader, which is tried next
 	selfNamed bool      // true if a node has redirected the call to itself since the last backoff
 	responded bool      // true if any node has responded since the last backoff
-	// gone lists the nodes that were unreachable or broke the connection. It may include the
+	// `gone` lists the nodes that were unreachable or broke the connection, possibly including the
 	// leader.
 	gone  []string
 	tried map[string]bool // addresses tried since the last backoff
 	round int             // number of backoffs so far
 	wait  time.Duration   // retry delay that the server requested
-	// rejected holds, by node address, the errors that a retry at the same node would only repeat.
+	// `rejected` maps node addresses to the non-retryable errors that those nodes returned.
 	rejected    map[string]*Error
 	unreachable map[string]*ConnectError // connection errors, by node address
 }
@@ -164,6 +176,7 @@ func (c *Client) newCall(ctx context.Context, method string) *call {
 		c: c, method: method, started: time.Now(), tried: map[string]bool{}, rejected: map[string]*Error{},
 		unreachable: map[string]*ConnectError{},
 	}
+	k.queueDeadline = k.started.Add(c.cfg.QueueTimeout)
 	if md, ok := metadata.FromOutgoingContext(ctx); ok {
 		if ids := md.Get(hizov1.MetaRequestID); len(ids) > 0 {
 			k.id = ids[len(ids)-1]
@@ -186,6 +199,11 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 		md = metadata.MD{}
 	}
 	md.Set(hizov1.MetaRequestID, k.id)
+	if isMutation(k.method) {
+		// Send the attempt's timestamp. The monotonic clock keeps the timestamps increasing even if
+		// the wall clock is set back.
+		md.Set(hizov1.MetaAttempt, strconv.FormatInt(k.started.Add(time.Since(k.started)).UnixMicro(), 10))
+	}
 	if k.c.cfg.Pipeline != "" {
 		md.Set(hizov1.MetaPipeline, k.c.cfg.Pipeline)
 	}
@@ -228,6 +246,7 @@ func (k *call) next(ctx context.Context) error {
 		}
 		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.isOnlyReachable(h.Node) {
 			k.c.replaceConn(h.Node)
+			k.closeHTTPConns()
 		}
 		clear(k.tried)
 		k.selfNamed, k.responded = false, false
@@ -242,9 +261,8 @@ func (k *call) next(ctx context.Context) error {
 	return nil
 }
 
-// isOnlyReachable reports whether addr is the only address that the client can reach, as is the
-// case behind a load balancer or a firewall. Reconnecting to that address may then lead to the
-// leader: the load balancer may choose another node, or the node may forward the connection.
+// isOnlyReachable reports whether addr is the only address that the client can reach, for example
+// behind a load balancer. In that case, a new connection to addr may be routed to the leader.
 func (k *call) isOnlyReachable(addr string) bool {
 	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool {
 		return a != addr && !k.c.suspended(a)
@@ -342,13 +360,13 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
 	case retryLater:
 		wait := e.retryAfter()
-		_, queued := k.loginQueueWait(e)
+		_, queued := k.rateLimitWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
 			return k.finalError(e) // the server's retry delay is too long to wait for
 		}
 		k.wait, k.notLeader = max(k.wait, wait), nil
-		// Mark all nodes as tried, so that the call backs off next. The other nodes would only
-		// redirect to this node again.
+		// Mark all nodes as tried, which forces a backoff. Other nodes would only redirect the call
+		// back to the same node.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}
@@ -366,15 +384,20 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	return nil
 }
 
-// loginQueueWait returns the retry delay that the server requested in e. The boolean is true if e
-// is a rate limit error and the call is a login that uses no password, such as a workload login.
-// Such logins wait and retry; see Config.LoginQueue.
-func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
-	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) &&
-		k.method != hizov1.AuthService_Login_FullMethodName
+// rateLimitWait returns the retry delay that e requests, and whether a job should wait for it (see
+// Config.QueueTimeout). It should if the call is part of the job's start.
+func (k *call) rateLimitWait(e *Error) (time.Duration, bool) {
+	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && startsJob(k.method)
 }
 
-func isLogin(method string) bool { return strings.HasPrefix(method, "/hizo.v1.AuthService/Login") }
+func startsJob(method string) bool {
+	return method == hizov1.LeaseService_Issue_FullMethodName ||
+		isLogin(method) && method != hizov1.AuthService_Login_FullMethodName
+}
+
+func isLogin(method string) bool {
+	return method == hizov1.SecretService_Start_FullMethodName || strings.HasPrefix(method, "/hizo.v1.AuthService/Login")
+}
 
 // handleNotSent handles an attempt whose request was certainly not sent.
 func (k *call) handleNotSent(ctx context.Context, addr string, err error) error {
@@ -385,6 +408,11 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 			return k.giveUpError(err)
 		}
 		return err // a local error, such as a missing token; other nodes would not help
+	}
+	if errors.Is(ce, errQueued) { // the node is busy but alive, so keep waiting for it
+		k.last, k.found, k.reached, k.notLeader = ce, addr, true, nil
+		k.markResponsive(addr)
+		return nil
 	}
 	if ctx.Err() == nil || k.last == nil {
 		k.last = ce
@@ -408,7 +436,8 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 			return k.finalError(k.rejected[addr])
 		}
 	}
-	if !k.reached && time.Since(k.started) > k.c.cfg.Patience {
+	overloaded := k.c.cfg.QueueTimeout > 0 && ce.suggestsOverload()
+	if !k.reached && !overloaded && time.Since(k.started) > k.c.cfg.Patience {
 		return k.unreachableError(nil)
 	}
 	k.log(ctx, addr, ReasonUnreachable, "")
@@ -441,8 +470,8 @@ func (k *call) followLeaderHint(text string) {
 // maxGone limits how many unreachable nodes the client lists in a request to the server.
 const maxGone = 8
 
-// markGone records that a node refused or broke a connection. Later attempts send the list of such
-// nodes to the server, because the server may not have noticed yet that its leader is down.
+// markGone records that a node refused or broke a connection. Later attempts report these nodes to
+// the server, which may not know yet that the leader is down.
 func (k *call) markGone(name string) {
 	if !slices.Contains(k.gone, name) && len(k.gone) < maxGone {
 		k.gone = append(k.gone, name)

@@ -1,28 +1,27 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
-
-	"google.golang.org/grpc/connectivity"
 )
 
 // stagger is how long to wait for a connection before another address is tried at the same time.
 const stagger = 200 * time.Millisecond
 
-// connect returns a connection to the chosen address, or to another address that connects first
-// (Happy Eyeballs, RFC 8305, section 5). This avoids waiting for a powered-off machine, which drops
-// packets silently. The slower dials continue in the background, because their nodes may just be
-// far away. If such a node turns out to be the leader, the call uses its connection later.
+// connect dials k.current, and also dials other addresses if that takes too long (Happy Eyeballs,
+// RFC 8305, section 5). It returns the first connection that succeeds. The other dials continue in
+// the background, because one of them may reach the leader.
 //
 // connect sets k.current to the address that the returned connection or error belongs to.
 func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
-	first, err := k.c.conn(k.current, stream)
+	first, err := k.connTo(k.current, stream)
 	if err != nil {
 		return nil, err
 	}
-	if first.grpc.GetState() == connectivity.Ready {
+	if first.isReady() {
 		return first, nil
 	}
 	race, stop := context.WithTimeout(ctx, k.c.cfg.AttemptTimeout)
@@ -40,21 +39,21 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			k.c.release(n)
 		}
 	}
-	begun := []string{first.addr}
+	begun := []*conn{first}
 	go begin(first)
-	next := time.NewTicker(stagger)
+	next, silent := time.NewTicker(stagger), k.c.newSilence(stagger)
 	defer next.Stop()
 	for {
 		select {
 		case r := <-results:
 			k.current = r.addr
 			for _, late := range begun {
-				if late == r.addr {
+				if late.addr == r.addr {
 					continue
 				}
-				delete(k.tried, late)
-				if r.err == nil {
-					k.c.suspend(late)
+				delete(k.tried, late.addr)
+				if r.err == nil && !late.isQueued() {
+					k.c.suspend(late.addr)
 				}
 			}
 			if r.err != nil {
@@ -64,8 +63,19 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			}
 			return r.conn, nil
 		case <-race.Done():
-			return nil, first.connectError(errSlow)
+			if silent.isOwnFault() {
+				k.found = first.addr // the dial continues, so the next attempt resumes it
+			}
+			return nil, cmp.Or(k.stayIfQueued(begun), first.connectError(errSlow))
 		case <-next.C:
+			excused := !slices.ContainsFunc(begun, (*conn).isQueued) && silent.isOwnFault()
+			if err := k.stayIfQueued(begun); err != nil {
+				return nil, err
+			}
+			if excused || slices.ContainsFunc(begun, (*conn).isReady) {
+				next.Reset(stagger)
+				continue
+			}
 			addr := k.choose()
 			// No other address is left to dial. Stop waiting, so that the call goes back to the
 			// nodes that did respond. They may know a new leader by now.
@@ -75,15 +85,23 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			if addr == "" {
 				continue
 			}
-			n, err := k.c.conn(addr, stream)
+			n, err := k.connTo(addr, stream)
 			if err != nil {
 				return nil, err
 			}
 			k.tried[addr] = true
-			begun = append(begun, addr)
+			begun = append(begun, n)
 			go begin(n)
 		}
 	}
+}
+
+// connTo returns the connection that the call uses for addr. The caller must release it.
+func (k *call) connTo(addr string, stream bool) (*conn, error) {
+	if k.httpConns != nil {
+		return k.httpConnTo(addr), nil
+	}
+	return k.c.conn(addr, stream)
 }
 
 // noteNewLeader checks whether monitorAttempt canceled the attempt because it found a new leader.

@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// finalError returns the error for a call whose last response is e. Normally it returns e itself,
-// which tells the caller that nothing changed. If an earlier attempt may have changed the cluster's
-// state, it returns an *UnknownOutcomeError.
+// finalError returns the error for a call that the cluster has rejected. The result is e, unless an
+// earlier attempt may have changed the cluster's state. In that case the result is an
+// *UnknownOutcomeError.
 func (k *call) finalError(e *Error) error {
 	if k.unknown && isMutation(k.method) {
 		return k.giveUpError(e)

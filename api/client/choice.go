@@ -145,17 +145,19 @@ type movedError struct{ to string }
 
 func (e *movedError) Error() string { return e.to + " is the leader now" }
 
-// monitorAttempt searches for a new leader once an attempt has become slow, and cancels the attempt
-// if it finds one. A leader that hangs keeps its connections open, so the attempt would otherwise
-// keep waiting after the other nodes have elected a new leader. The search stops when ctx is done.
+// monitorAttempt starts searching for a new leader when an attempt becomes slow. If another node
+// has become the leader, the attempt is canceled. This detects a hung leader, whose connections
+// stay open. The search stops when ctx is done.
 func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
 	return time.AfterFunc(c.cfg.SuspectAfter, func() {
 		pause := time.NewTicker(c.cfg.SuspectAfter)
 		defer pause.Stop()
-		for ctx.Err() == nil {
-			if other := c.findOtherLeader(ctx, n); other != "" {
-				giveUp(&movedError{to: other})
-				return
+		for silent := c.newSilence(c.cfg.SuspectAfter); ctx.Err() == nil; {
+			if !silent.isOwnFault() && ctx.Err() == nil {
+				if other := c.findOtherLeader(ctx, n); other != "" {
+					giveUp(&movedError{to: other})
+					return
+				}
 			}
 			select {
 			case <-pause.C:
@@ -200,8 +202,8 @@ func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	}
 }
 
-// probeForLeader asks all nodes except n whether they are the leader. A follower may forward the
-// connection to n if it still considers n the leader, so responses that come from n are ignored.
+// probeForLeader asks every node except the slow node n whether it is the leader. A follower may
+// proxy the connection to n, so responses that come from n are ignored.
 func (c *Client) probeForLeader(n *conn) string {
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.SuspectAfter)
 	defer cancel()

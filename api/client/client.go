@@ -40,9 +40,9 @@ type Config struct {
 	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
-	// Pipeline is the job definition (VAULT/NAME) that the caller runs. A caller that is logged in
-	// as a user must set it to receive secret values for a job, obtain leases or register
-	// consumers. A workload does not need to set it.
+	// Pipeline names the job definition (VAULT/NAME) that the caller runs. Users must set it to
+	// receive a job's secrets, obtain leases, or register as a consumer of a secret. Workloads can
+	// leave it empty.
 	Pipeline string
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.
 	Certificate Certificate
@@ -55,16 +55,16 @@ type Config struct {
 	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
 	// one of them is the leader.
 	SuspectAfter time.Duration
-	// Patience is how long a call keeps retrying while no node is reachable. It also applies while
-	// all nodes are sealed after a restart and may still unseal automatically.
+	// Patience is how long a call keeps retrying while no node is reachable, or while a restarted
+	// cluster is still sealed.
 	Patience time.Duration
 	// BackoffBase and BackoffMax bound the pause that a call takes each time it has tried all
 	// addresses without success.
 	BackoffBase, BackoffMax time.Duration
-	// LoginQueue is how long a rate-limited login may keep retrying, even beyond Timeout. It
-	// applies only to logins without a password, and never extends the deadline of a context. By
-	// default, logins get no extra time.
-	LoginQueue time.Duration
+	// QueueTimeout is how long a call may wait for a busy node or for the login rate limit, in
+	// addition to Timeout. It does not extend a context's deadline. Set it only for jobs, which may
+	// start by the thousands at once.
+	QueueTimeout time.Duration
 	// Notice is called with any message from the cluster that should be shown to the user. The
 	// cluster repeats the same message with every response.
 	Notice func(text string)
@@ -81,8 +81,8 @@ type Config struct {
 	Resolve func(ctx context.Context, host string) ([]string, error)
 	// ResolveEvery is how long a DNS result is cached while nothing fails.
 	ResolveEvery time.Duration
-	// ReturnEvery is how often a watch that had to leave its preferred node checks whether it can
-	// go back.
+	// ReturnEvery is how often a watch checks whether it can move back to its preferred node after
+	// a failover.
 	ReturnEvery time.Duration
 }
 
@@ -96,7 +96,7 @@ type Client struct {
 	mu       sync.Mutex
 	names    []*name       // configured addresses, followed by addresses learned from responses
 	lookedUp chan struct{} // closed and replaced whenever a DNS lookup finishes
-	// by address; further connections to the same address have the key ADDRESS#NUMBER
+	// connections by address; additional connections to an address have the key ADDRESS#NUMBER
 	conns          map[string]*conn
 	dropped        map[*conn]struct{}       // connections that were removed from conns but are still in use
 	health         map[string]*health       // backoff state of addresses that failed recently
@@ -123,6 +123,9 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.QueueTimeout > 0 {
+		conf.NextProtos = []string{hizov1.JobProtocol}
+	}
 	cfg.Timeout = orDefault(cfg.Timeout, DefaultTimeout)
 	cfg.AttemptTimeout = orDefault(cfg.AttemptTimeout, DefaultAttemptTimeout)
 	cfg.SuspectAfter = orDefault(cfg.SuspectAfter, DefaultSuspectAfter)
@@ -139,7 +142,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},
-		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, sparesOpened: time.Now(),
+		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{},
 	}
 	for _, a := range cfg.Addrs {
 		if c.findName(a) == nil {
@@ -242,8 +245,8 @@ func (c *Client) Audit() hizov1.AuditServiceClient { return hizov1.NewAuditServi
 // Leases returns the stub of the service for leases.
 func (c *Client) Leases() hizov1.LeaseServiceClient { return hizov1.NewLeaseServiceClient(c) }
 
-// Upstreams returns the stub of the service that manages upstreams: servers that jobs reach through
-// a credential proxy (broker). The brokers themselves use package upstreams.
+// Upstreams returns the stub of the service that manages upstreams, which are servers that jobs
+// reach through a credential proxy.
 func (c *Client) Upstreams() hizov1.UpstreamServiceClient { return hizov1.NewUpstreamServiceClient(c) }
 
 // Cluster returns the stub of the service that manages the cluster and its nodes.

@@ -16,18 +16,23 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 )
 
 // conn is a connection to one node. It tracks three things that gRPC does not expose: whether a
 // request was sent, why connecting failed, and which node responds.
 type conn struct {
 	addr  string
-	key   string // key in Client.conns
-	grpc  *grpc.ClientConn
+	key   string           // key in Client.conns
+	grpc  *grpc.ClientConn // nil if http is set
+	http  *httpConn
 	cause atomic.Pointer[error] // error of the last failed dial or handshake
 	// node name from the TLS certificate; several addresses may lead to the same node
 	node  atomic.Pointer[string]
 	users int // number of attempts that use the connection; guarded by Client.mu
+
+	// expiry of the node's latest notice that this connection is queued (hizov1.QueueNotice)
+	queuedUntil atomic.Pointer[time.Time]
 }
 
 // ConnectError means that a request was not sent, because the node could not be reached or could
@@ -61,9 +66,9 @@ const keepalivePeriod = 10 * time.Second
 
 var errClosed = errors.New("the client is closed")
 
-// maxUsersPerConn is the number of concurrent calls at which a connection takes no more streams,
-// and the client opens another connection. A node accepts 128 concurrent calls per connection.
-// Streams may stay open forever, so they must leave room for unary calls.
+// maxUsersPerConn is the number of calls on a connection at which new streams switch to another
+// connection. It is half of a node's limit of 128 calls per connection, so that long-lived streams
+// leave room for unary calls.
 const maxUsersPerConn = 64
 
 // conn returns the connection to addr, creating it if needed. A stream gets an additional
@@ -84,10 +89,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		return n, nil
 	}
 	n := &conn{addr: addr, key: key, users: 1}
-	// Connecting may take longer than one attempt, because a node's HSM may be slow to sign the TLS
-	// handshake.
-	patience := max(c.cfg.AttemptTimeout, DefaultAttemptTimeout)
-	creds := handshake{TransportCredentials: credentials.NewTLS(c.tls), conn: n}
+	creds := handshake{TransportCredentials: credentials.NewTLS(c.tls), client: c, conn: n}
 	cc, err := grpc.NewClient("passthrough:///"+addr,
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
@@ -101,9 +103,9 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 			Backoff: backoff.Config{
 				BaseDelay: c.cfg.BackoffBase, Multiplier: 1.6, Jitter: 0.2, MaxDelay: c.cfg.BackoffMax,
 			},
-			MinConnectTimeout: patience,
+			MinConnectTimeout: 2*c.connectTimeout() + c.cfg.QueueTimeout,
 		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: patience}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: c.connectTimeout()}),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(), // this package does its own retries, because gRPC can't know which are safe
 		grpc.WithUserAgent(c.cfg.UserAgent),
@@ -116,7 +118,15 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 	return n, nil
 }
 
+// connectTimeout returns the timeout for dialing and for the TLS handshake. Waiting in a busy
+// node's queue does not count against it.
+func (c *Client) connectTimeout() time.Duration {
+	return max(c.cfg.AttemptTimeout, DefaultAttemptTimeout)
+}
+
 func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.connectTimeout())
+	defer cancel()
 	if c.cfg.Dial != nil {
 		return c.cfg.Dial(ctx, addr)
 	}
@@ -135,6 +145,17 @@ func (n *conn) same(other *conn) bool {
 // ready waits until the node is connected and has proved its identity. Its error is a
 // *ConnectError.
 func (n *conn) ready(ctx context.Context) error {
+	if n.http != nil {
+		select {
+		case <-n.http.connected:
+		case <-ctx.Done():
+			return n.connectError(errSlow)
+		}
+		if n.http.tls == nil {
+			return n.connectError(errClosed)
+		}
+		return nil
+	}
 	n.grpc.Connect()
 	for {
 		state := n.grpc.GetState()
@@ -152,6 +173,30 @@ func (n *conn) ready(ctx context.Context) error {
 	}
 }
 
+// isReady reports whether the ready method would return nil at once.
+func (n *conn) isReady() bool {
+	if n.http == nil {
+		return n.grpc.GetState() == connectivity.Ready
+	}
+	select {
+	case <-n.http.connected:
+		return n.http.tls != nil
+	default:
+		return false
+	}
+}
+
+// invoke sends one request over a connection that is ready, and returns the response's header.
+func (n *conn) invoke(
+	ctx context.Context, k *call, args, reply any, opts []grpc.CallOption,
+) (header metadata.MD, err error) {
+	if n.http != nil {
+		return n.http.invoke(ctx, k.c.cfg.UserAgent, k.method, args, reply)
+	}
+	err = n.grpc.Invoke(ctx, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
+	return header, err
+}
+
 // errSlow means that a connection is not established yet. Dialing continues in the background.
 var errSlow = errors.New("no connection yet")
 
@@ -162,11 +207,11 @@ func (n *conn) connectError(otherwise error) error {
 	return &ConnectError{Addr: n.addr, Err: otherwise}
 }
 
-// drop removes a failed connection, so that the next call dials a new one at once instead of
-// waiting for gRPC's reconnect backoff. The old connection is closed only when its last call
-// releases it, because a node that is shutting down still completes running calls.
+// drop removes a failed connection, so that the next call redials without waiting for gRPC's
+// reconnect backoff. Calls that still use the old connection can finish. It is closed when the last
+// of them releases it.
 func (c *Client) drop(n *conn) {
-	if n.grpc.GetState() != connectivity.TransientFailure {
+	if n.grpc == nil || n.grpc.GetState() != connectivity.TransientFailure {
 		return
 	}
 	c.mu.Lock()
@@ -223,9 +268,9 @@ func (c *Client) closeStaleConns() {
 	}
 }
 
-// A long-lived client keeps spare connections to some followers. Without them, all clients would
-// connect to a new leader at the same moment. That leader would have to sign all the TLS
-// handshakes, which can be slow if its key is in an HSM.
+// A long-lived client keeps spare connections to some followers. This avoids a burst of TLS
+// handshakes when a follower becomes the leader. Handshakes can be slow if the node's key is in an
+// HSM.
 const (
 	spareConnInterval = time.Second // minimum time between runs of openSpareConns, and before its first run
 	maxSpareConns     = 4
@@ -235,6 +280,9 @@ const (
 // of them becomes the leader.
 func (c *Client) openSpareConns(leader string) {
 	c.mu.Lock()
+	if c.sparesOpened.IsZero() { // open no spares on the first call, because the client may be short-lived
+		c.sparesOpened = time.Now()
+	}
 	due := !c.pinned && time.Since(c.sparesOpened) >= spareConnInterval
 	if due {
 		c.sparesOpened = time.Now()
@@ -259,25 +307,53 @@ func (c *Client) openSpareConns(leader string) {
 	}
 }
 
-// handshake wraps the TLS credentials of a conn, to record why the handshake failed or which node
-// it reached.
+// handshake wraps the TLS credentials of a connection. It records the node's name if the TLS
+// handshake succeeds, and the error if it fails.
 type handshake struct {
 	credentials.TransportCredentials
-	conn *conn
+	client *Client
+	conn   *conn
 }
 
 func (h handshake) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	c, info, err := h.TransportCredentials.ClientHandshake(ctx, authority, raw)
-	if err != nil {
-		h.conn.recordFailure(err)
-	} else if t, ok := info.(credentials.TLSInfo); ok && len(t.State.PeerCertificates) > 0 {
-		h.conn.node.Store(&t.State.PeerCertificates[0].Subject.CommonName)
+	c, info, err := h.TransportCredentials.ClientHandshake(ctx, authority, h.client.beginHandshake(h.conn, raw))
+	secure, _ := info.(credentials.TLSInfo)
+	h.conn.endHandshake(raw, secure.State, err)
+	if err == nil {
+		// Close the connection if the server's HTTP/2 settings do not arrive in time. gRPC's own
+		// timeout is too long for this, because it includes Config.QueueTimeout.
+		time.AfterFunc(h.client.connectTimeout(), func() {
+			if ctx.Err() == nil { // gRPC cancels ctx once it is connected
+				_ = raw.Close()
+			}
+		})
 	}
 	return c, info, err
 }
 
+// beginHandshake sets the deadline for a TLS handshake, and returns the connection on which to
+// perform the handshake.
+func (c *Client) beginHandshake(n *conn, raw net.Conn) net.Conn {
+	_ = raw.SetDeadline(time.Now().Add(c.connectTimeout()))
+	if c.cfg.QueueTimeout <= 0 {
+		return raw
+	}
+	return &noticeReader{Conn: raw, of: n, patience: c.connectTimeout()}
+}
+
+// endHandshake records the result of a TLS handshake.
+func (n *conn) endHandshake(raw net.Conn, state tls.ConnectionState, err error) {
+	_ = raw.SetDeadline(time.Time{})
+	if err != nil {
+		n.queuedUntil.Store(nil)
+		n.recordFailure(err)
+	} else if len(state.PeerCertificates) > 0 {
+		n.node.Store(&state.PeerCertificates[0].Subject.CommonName)
+	}
+}
+
 func (h handshake) Clone() credentials.TransportCredentials {
-	return handshake{TransportCredentials: h.TransportCredentials.Clone(), conn: h.conn}
+	return handshake{TransportCredentials: h.TransportCredentials.Clone(), client: h.client, conn: h.conn}
 }

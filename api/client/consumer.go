@@ -52,10 +52,10 @@ func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 // ID returns the id of this process in the list of consumers.
 func (k *Consumer) ID() string { return k.id }
 
-// Use reports the secret versions that this process uses from now on. The map's keys are
-// "VAULT/PATH". The map replaces all earlier reports, and an empty map has the same effect as
-// Leave. Version 0 means that the process is waiting for its first version. When Use returns nil,
-// the report is committed.
+// Use reports the secret versions that this process now uses, keyed by "VAULT/PATH". Each call
+// replaces the previous report, and an empty map is equivalent to Leave. Version 0 means that the
+// process has not received the secret yet. A nil error means that the cluster has committed the
+// report.
 //
 // It returns an error for a name without "/", and the errors of Client.Invoke. hizov1.ReasonInvalid
 // means a malformed ID or name, a TTL out of range, or too many secrets.
@@ -93,10 +93,8 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	return err
 }
 
-// Outdated reports whether one of the reported versions had already been replaced when the consumer
-// last registered. If so, fetch the values again. The rotation that replaced the version did not
-// know about this consumer, and may already have revoked the old value. Later rotations wait for
-// the consumer.
+// Outdated reports whether any secret version in use was already out of date when the consumer last
+// registered. If so, fetch the secrets again, because a rotation may have revoked the old values.
 func (k *Consumer) Outdated() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -130,10 +128,9 @@ func consumerUses(versions map[string]uint32) ([]*hizov1.ConsumerUse, error) {
 	return uses, nil
 }
 
-// Run sends at least three heartbeats per TTL until ctx is done. It then calls Leave, with
-// Config.AttemptTimeout as the timeout. Run only logs failures, and always returns
-// context.Cause(ctx). Without heartbeats, the consumer goes stale, and rotations no longer wait for
-// it.
+// Run sends at least three heartbeats per TTL, so that secret rotations keep waiting for this
+// consumer. Failures are only logged. When ctx is done, Run calls Leave with a timeout of
+// Config.AttemptTimeout, and returns context.Cause(ctx).
 func (k *Consumer) Run(ctx context.Context) error {
 	defer func() {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.AttemptTimeout)

@@ -44,11 +44,10 @@
 // An *Error means that the call has changed nothing. Its Reason is ReasonUnreachable,
 // ReasonTimeout, or one of the Reason constants in package hizov1.
 //
-// An *UnknownOutcomeError means that a change may have been applied. It wraps the *Error of the
-// last attempt, so check for this type before checking for *Error. It contains the request ID.
-// Within 24 hours, it is safe to repeat the call with that ID (see WithRequestID). If the original
-// call took effect, the repeated call returns its result. Otherwise the repeated call applies the
-// change.
+// An *UnknownOutcomeError means that a change may have been applied. It wraps the last attempt's
+// *Error, so check for *UnknownOutcomeError first. For 24 hours, the call can safely be repeated
+// with the error's request ID (see WithRequestID). The cluster then applies the change at most
+// once.
 //
 // # Addresses
 //
@@ -57,13 +56,12 @@
 // immediately if no node responds. It also learns the addresses of leaders from responses. A node
 // that has failed is tried last for the next 0.25 to 10 seconds.
 //
-// A client that can reach only one address works too. That address must belong to a load balancer,
-// or to a node that forwards connections to the leader (clients.splice in the node's
-// configuration).
+// The client also works if it can reach only one address. The address must belong to a load
+// balancer, or to a node that proxies connections to the leader (the clients.splice setting).
 //
-// Most calls go to the leader. Watches go to any node and spread evenly over all nodes. If a watch
-// had to leave its node, it goes back when that node is ready again (Config.ReturnEvery), and
-// misses no change.
+// Most calls go to the leader, but watches are spread evenly over all nodes. If a node fails, its
+// watches move to other nodes and return when it has recovered (see Config.ReturnEvery). A watch
+// misses no events when it moves.
 //
 // # Security
 //

@@ -22,8 +22,8 @@ const (
 	ReasonTimeout     = "TIMEOUT"     // the context timed out or was canceled
 )
 
-// Error says why a call failed. The call has changed nothing, unless the Error is wrapped in an
-// *UnknownOutcomeError, so check for that type first.
+// Error says why a call failed. On its own, it means that the call changed nothing. An
+// *UnknownOutcomeError can wrap an Error, so check for *UnknownOutcomeError first.
 type Error struct {
 	Reason   string            // a Reason constant of hizov1 or this package; empty if the server sent none
 	Message  string            // human-readable text that says what to do next
@@ -147,10 +147,10 @@ func classifyError(e *Error) retryAction {
 	return final
 }
 
-// precedesDeduplication reports whether the cluster can reject a call with this reason before it
-// checks whether the request was already applied. Such a rejection of a retry does not prove that
-// the earlier attempt had no effect. For example, the retry of a successful logout fails with
-// UNAUTHENTICATED, because the logout revoked the token.
+// precedesDeduplication reports whether the cluster can return this error reason before it checks
+// for duplicate requests. If so, the error does not prove that earlier attempts failed. For
+// example, retrying a successful logout returns UNAUTHENTICATED, because the token is already
+// revoked.
 func precedesDeduplication(reason string) bool {
 	switch reason {
 	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired,

@@ -14,6 +14,7 @@ var tokenless = []string{
 	hizov1.AuthService_LoginToken_FullMethodName,
 	hizov1.AuthService_LoginSPIFFE_FullMethodName,
 	hizov1.AuthService_Enroll_FullMethodName,
+	hizov1.SecretService_Start_FullMethodName,
 	hizov1.ClusterService_Init_FullMethodName,
 	hizov1.ClusterService_Unseal_FullMethodName,
 	hizov1.ClusterService_ApproveAccess_FullMethodName,
@@ -29,9 +30,8 @@ func tokenOptional(method string) bool { return method == hizov1.ClusterService_
 // isMutation reports whether a method changes state, so that an unknown outcome matters.
 func isMutation(method string) bool { return !hizov1.Repeatable(method) }
 
-// sentOnce reports whether a method must never be retried. That is true only for Init, because a
-// cluster can be initialized only once, and a retry would get an error instead of the original
-// response.
+// sentOnce reports whether a method must never be retried. Only the Init RPC qualifies: once the
+// cluster is initialized, a retry returns an error instead of the original response.
 func sentOnce(method string) bool { return method == hizov1.ClusterService_Init_FullMethodName }
 
 func needsToken(method string) bool { return !slices.Contains(tokenless, method) }

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// name is a HOST:PORT from the configuration or from a response, with the addresses that it
-// resolves to. Guarded by Client.mu.
+// A `name` is a node's HOST:PORT, from the configuration or from a response, together with its
+// resolved addresses. Client.mu guards the fields.
 type name struct {
 	text, host, port string
 	// true if the client needs no DNS lookup: the host is an IP address, or the dialer resolves it
@@ -82,10 +82,9 @@ func (c *Client) learnAddress(text string) bool {
 	return true
 }
 
-// refresh starts background DNS lookups for names that have no address or whose cached result has
-// expired. Set the `failing` argument if nodes are unreachable. They may have new IP addresses, so
-// cached results then expire sooner, after lookupAgain. refresh reports whether a call should wait
-// for the results (see awaitNames).
+// refresh starts background DNS lookups for names that are unresolved or whose cached result has
+// expired. It reports whether the caller should wait for the results (see awaitNames). If `failing`
+// is true (nodes are unreachable), cached results expire after the shorter lookupAgain interval.
 func (c *Client) refresh(failing bool) (wait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,9 +120,8 @@ func (c *Client) anyAddress() bool {
 	return slices.ContainsFunc(c.names, func(n *name) bool { return len(n.addrs) > 0 })
 }
 
-// awaitNames waits for the first DNS results. If at least one address is known, it waits only
-// briefly for the remaining lookups. Those lookups may never finish, because an outage that takes
-// down the leader may also take down a DNS server.
+// awaitNames waits for the first DNS results. Once an address is known, it waits only briefly for
+// the remaining lookups, because a DNS server may be down.
 func (c *Client) awaitNames(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, stagger)
 	defer cancel()

@@ -111,6 +111,11 @@ func (s *stream) open() error {
 		if err == nil {
 			return nil
 		}
+		if s.call.awaitTurn(s.ctx) {
+			s.call.started = time.Now()
+			limit, cancel = context.WithTimeout(s.ctx, s.c.cfg.Timeout)
+			defer cancel()
+		}
 		if err := s.call.handleFailure(limit, sent, err); err != nil {
 			return err
 		}
@@ -154,9 +159,9 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 	return true, nil
 }
 
-// monitorAttempt cancels an attempt that is stuck at a hanging node. If the call needs the leader,
-// it cancels the attempt once it finds a new leader, as Client.monitorAttempt does. If any node can
-// serve the call, it cancels the attempt if the current node fails a health check.
+// monitorAttempt cancels an attempt that is stuck on a hung node. A call that needs the leader is
+// canceled when a new leader is found. Any other call is canceled when its node fails a health
+// check.
 func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
 	if s.call.affinity == nil {
 		s.c.monitorAttempt(ctx, n, giveUp)

@@ -26,8 +26,8 @@ const (
 	ChangeHeartbeat ChangeKind = "heartbeat" // nothing changed; the event only carries a newer cursor
 	ChangePut       ChangeKind = "put"       // a new version was stored and is current
 	ChangePromoted  ChangeKind = "promoted"  // a secret rotation made its new version the current one
-	// ChangeRetired means that a rotation has revoked an old credential on the server that accepted
-	// it.
+	// ChangeRetired means that a rotation has revoked the old credential in the target system, such
+	// as a database.
 	ChangeRetired   ChangeKind = "retired"
 	ChangeDeleted   ChangeKind = "deleted"   // a version was deleted, and can be restored
 	ChangeUndeleted ChangeKind = "undeleted" // a deleted version was restored
@@ -44,9 +44,9 @@ type WatchConfig struct {
 	Prefixes []string // path prefixes, such as "ml/" or "ml/train/"; needs permission to watch the vault
 	Pipeline bool     // watch all secrets of the caller's pipeline, instead of Secrets and Prefixes
 	Cursor   string   // Change.Cursor to resume after; if empty, the watch starts now
-	// Injectable, if true, watches exactly the secrets that the caller has the "inject" permission
-	// for. ChangeReset is then sent whenever the caller's permissions may have changed, and after
-	// each interruption.
+	// Injectable, if true, watches all secrets for which the caller has the "inject" permission.
+	// The watch then sends ChangeReset after each interruption, and whenever the caller's
+	// permissions may have changed.
 	Injectable bool
 	// Retry, if not nil, is called with the cause each time the stream is reopened.
 	Retry func(error)
@@ -71,9 +71,7 @@ type Change struct {
 //   - context.Cause(ctx);
 //   - an error for a name in cfg.Secrets that has no "/";
 //   - any error of Client.NewStream when the first stream is opened;
-//   - a permanent error when a later stream is opened, such as hizov1.ReasonPermissionDenied or
-//
-// ErrNoToken.
+//   - a permanent error on reconnecting, such as ErrNoToken or hizov1.ReasonPermissionDenied.
 func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		req, err := cfg.request()
@@ -153,9 +151,7 @@ func (w *watcher) run(ctx context.Context) error {
 	}
 }
 
-// isPermanent reports whether an error from opening a stream would occur again on a retry. It is
-// not used when an established stream fails, because the watch then always tries to reopen the
-// stream. If the permission was revoked, reopening fails with a permanent error.
+// isPermanent reports whether an error from opening a stream would occur again on a retry.
 func (w *watcher) isPermanent(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
@@ -199,9 +195,9 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 	}
 }
 
-// changes returns the changes in one message. Only the last change gets the message's cursor. The
-// earlier changes get the previous message's cursor (the `before` argument). A watch that resumes
-// from one of them may therefore repeat changes, but misses none.
+// changes converts one watch message to a list of changes. Only the last change carries the
+// message's cursor. Earlier changes carry `before`, the cursor of the previous message. A watch
+// that resumes mid-message may therefore repeat changes, but never skips any.
 func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {

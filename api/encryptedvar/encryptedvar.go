@@ -8,10 +8,9 @@
 //	info  = tuple(domain, cluster, vault, pipeline, variable, key id, value id, expires)
 //	plain = info uint32(len(value)) value zeros, up to the next padded size
 //
-// The HPKE info string identifies the variable. HPKE binds the ciphertext to that string, and the
-// plaintext repeats it. A copied ciphertext therefore decrypts only as the variable that it was
-// created for. The encoded text contains no names. The cluster rebuilds the info string from the
-// pipeline that the caller runs and the variable name in the request.
+// The HPKE info string binds a ciphertext to one variable, so a copy cannot be decrypted as a
+// different variable. The encoded text does not reveal the names in the info string. The cluster
+// takes them from the caller's pipeline and request when it decrypts.
 //
 // An encrypted variable does not prove who created it, because HPKE's base mode does not
 // authenticate the sender.
@@ -145,8 +144,8 @@ func (s *Variable) info(p Target) []byte {
 	return aad.AppendUint64(b, uint64(s.Expires))
 }
 
-// New encrypts value for the target variable, with the public key of the variable's pipeline. The
-// expires argument is in Unix seconds, and the caller must validate it with CheckExpiry first.
+// New encrypts a value for the target variable p, using the pipeline's public key. The caller must
+// first validate `expires` (Unix seconds) with CheckExpiry.
 func New(public []byte, p Target, expires int64, value secret.Bytes) (*Variable, error) {
 	if err := p.check(); err != nil {
 		return nil, err
@@ -178,7 +177,8 @@ func (p Target) check() error {
 	return err
 }
 
-// CheckExpiry returns ErrExpiry unless expires (Unix seconds) is after now and within MaxLifetime.
+// CheckExpiry returns ErrExpiry unless `expires` (Unix seconds) is later than `now` by at most
+// MaxLifetime.
 func CheckExpiry(now time.Time, expires int64) error {
 	if at := time.Unix(expires, 0); !at.After(now) || at.After(now.Add(MaxLifetime)) {
 		return ErrExpiry

@@ -18,9 +18,9 @@ const (
 // so stale entries would otherwise fill the caches.
 const cacheAge = time.Minute
 
-// cache is a map with a size limit in bytes. It drops all entries when it is full or older than
-// cacheAge. Entries are cheap to rebuild, and LRU eviction would need an exclusive lock for every
-// read. It is safe for concurrent use.
+// cache is a map with a size limit in bytes. It is safe for concurrent use. It drops all entries
+// when it is full or older than cacheAge. Unlike LRU eviction, this needs no exclusive lock for
+// reads.
 type cache[K comparable, V interface{ size() int }] struct {
 	limit int
 

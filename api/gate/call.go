@@ -51,8 +51,8 @@ type Call struct {
 	Mutation proto.Message
 	Reason   string // caller's justification; stored in the encrypted part of the audit records
 	Detail   string // extra text for all audit records of the call
-	// Object is the description of the object in a NOT_FOUND or EXISTS error, such as "vault ml".
-	// If it is empty, the gate derives the description from Subjects.
+	// Object names the object in NOT_FOUND and EXISTS error messages, such as "vault ml". By
+	// default, the name is derived from Subjects.
 	Object string
 	// AllowFollower lets a follower serve the call, and forward the call's audit record to the
 	// leader. The call must not return a secret value.
@@ -63,13 +63,12 @@ type Call struct {
 	// NoReplay makes a retried request execute again, instead of returning the stored result of the
 	// original request. Set it for calls whose response may contain a password.
 	NoReplay bool
-	// ForLeaseHolders lets the call use an expired token that still has active leases (dynamic
-	// credentials). The state machine restricts what a command may do with such a token.
+	// ForLeaseHolders accepts an expired token if the token still has active leases (dynamic
+	// credentials). The state machine limits what an expired token can do.
 	ForLeaseHolders bool
-	// Body builds the Raft command that changes state or hands out a secret value. It runs in each
-	// attempt, after authorization. If Body is nil, the gate commits only the audit records. If
-	// Body returns an error created by Deny, the call is audited as denied. Any other error is
-	// audited as a failure.
+	// Body builds the Raft command that changes state or releases a secret value. It runs after
+	// authorization in each attempt. If the function is nil, only the audit records are committed.
+	// An error created by Deny is audited as a denial, and any other error as a failure.
 	Body func(a *Attempt) (fsm.Body, error)
 }
 
@@ -85,9 +84,8 @@ type Attempt struct {
 	RequestID [16]byte  // zero for read-only calls
 	Ordering  *Ordering // optional; Call.Body sets it to control the command's position in the Raft log
 	// Entitled exempts the call from Limits.Self, the rate limit for actions that need no
-	// permission. Call.Prepare sets it if the call concerns something that the caller was granted,
-	// such as its own lease. Such calls come in legitimate bursts, for example when a thousand jobs
-	// of one workload exit at once.
+	// permission. Call.Prepare sets the flag when the caller acts on something it was granted, for
+	// example when it revokes its own lease.
 	Entitled bool
 
 	gate            *Gate
@@ -98,12 +96,14 @@ type Attempt struct {
 	sentPassword    bool   // whether the request contains a password
 	timed           bool   // whether a policy depends on the time; set by Recheck
 	counted         bool   // whether the call was already charged to the Limits.Self rate limit
-	// objects that the decision depends on; shared between attempts, so do not append
+	// stored objects that the authorization depends on; do not append, because attempts share the
+	// slice
 	reads      []fsm.Read
-	extraReads []fsm.Read // further such objects, added by DependOn
+	extraReads []fsm.Read // more objects that the decision depends on, added by DependOn
 
 	confirmed bool       // whether the call requires a passkey signature; see needsSignature
 	signed    *signature // the verified passkey signature, or nil
+	start     *start     // set if the call carries a login credential instead of a token; see Gate.Start
 }
 
 // Ordering delays a Raft command until another command has been queued, so that concurrent calls
@@ -118,8 +118,8 @@ type Ordering struct {
 // and the gate retries. Call DependOn before reading the object.
 func (a *Attempt) DependOn(object string) { a.dependOnIndex(object, a.Store.Index(object)) }
 
-// dependOnIndex is like DependOn, for an object that was already read. The index argument is the
-// Raft log index of the object's last change, as seen by that read.
+// dependOnIndex is like DependOn, for an object that has already been read. The `index` argument is
+// the Raft log index at which the object had last changed when it was read.
 func (a *Attempt) dependOnIndex(object string, index uint64) {
 	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
@@ -147,14 +147,12 @@ func (a *Attempt) IsRetry() bool {
 	return known
 }
 
-// LimitLoginAttempt charges a login or password check to the account's rate limit. It returns an
-// error if the limit is exceeded.
-func (a *Attempt) LimitLoginAttempt(account name.Principal) error {
+// LimitPasswordCheck counts a password check for the account against the login rate limits. It
+// returns an error if a limit is exceeded.
+func (a *Attempt) LimitPasswordCheck(account name.Principal) error {
 	a.sentPassword = true
-	if account.IsZero() {
-		return a.gate.limiter.AllowLogin(a.origin.addr, "")
-	}
-	return a.gate.limiter.AllowLogin(a.origin.addr, account.String())
+	_, err := a.gate.limiter.AllowLogin(a.origin.addr, account.String())
+	return err
 }
 
 // denial is the error for a call that a hard-coded rule denies, as opposed to a policy. An example
@@ -176,8 +174,8 @@ func IsDenial(err error) bool {
 	return ok
 }
 
-// ForSubject marks an error from Deny as applying to only one entry of the call's Subjects, given
-// by its 0-based index. It returns other errors unchanged.
+// ForSubject narrows an error from Deny to one entry of Call.Subjects. The `subject` argument is
+// that entry's 0-based index. Other errors are returned unchanged.
 func ForSubject(err error, subject int) error {
 	if d, ok := errors.AsType[*denial](err); ok {
 		return &denial{why: d.why, subject: subject + 1}
@@ -192,15 +190,25 @@ type Result struct {
 	Caller *Caller
 	Now    int64 // cluster time of the decision in Unix milliseconds
 
-	gate     *Gate
-	origin   origin
-	reads    []fsm.Read // stored objects that the authorization depended on
-	subjects []Subject
+	gate      *Gate
+	origin    origin
+	reads     []fsm.Read // stored objects that the authorization depended on
+	subjects  []Subject
+	oneRecord bool // all subjects share one audit record
+}
+
+// AuditSequence returns the sequence number of the audit record for one of the call's Subjects. The
+// `subject` argument is a 0-based index.
+func (res *Result) AuditSequence(subject int) uint64 {
+	if res.oneRecord {
+		return res.Audit
+	}
+	return res.Audit + uint64(subject)
 }
 
 // Released returns the n encrypted secret values that the state machine returned for this call.
-// Access to these values has been audited. A service must decrypt only these, never ciphertexts
-// that it reads from the store itself.
+// Services must not decrypt values read directly from the store, because those reads are not
+// audited.
 func (res *Result) Released(n int) ([]fsm.VersionData, error) {
 	data, ok := res.Value.([]fsm.VersionData)
 	if !ok || len(data) != n {

@@ -2,9 +2,9 @@ package gate
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -89,9 +89,9 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 }
 
 // TokenOwner returns the user or workload that owns the call's token, according to this node's
-// state. It returns "" if the token is unknown, revoked or expired, or if the owner is disabled. As
-// an exception, an expired token is accepted while it has active leases. Use TokenOwner only for
-// admission control, because it does not verify the stored token's MAC and writes no audit record.
+// state. It returns "" if the owner is disabled, or if the token is unknown, revoked, or expired
+// with no active leases. The result is not fully verified or audited, so use it only for admission
+// control.
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
@@ -134,10 +134,9 @@ func ClientAddr(ctx context.Context) netip.Addr {
 	return limit.AddrOf(p.Addr)
 }
 
-// requestID returns the call's request ID. The ID must be a UUIDv7 (RFC 9562, section 5.7), because
-// the state machine reads the timestamp in it. That timestamp is checked against the now argument,
-// which is cluster time in Unix milliseconds. The local clock is not used, because a leader whose
-// clock is days behind would reject every request.
+// requestID returns the call's request ID, which must be a UUIDv7 (RFC 9562, section 5.7). The ID's
+// timestamp is checked against `now`, which must be the replicated cluster time in Unix
+// milliseconds, not this node's clock.
 func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	values := metadata.ValueFromIncomingContext(ctx, hizov1.MetaRequestID)
 	if len(values) != 1 || len(values[0]) != 36 {
@@ -155,6 +154,16 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	return id, nil
 }
 
+// attemptOf returns the attempt timestamp that the client sent in the hizov1.MetaAttempt header. It
+// returns 0 if the call has no such header or no request ID.
+func attemptOf(ctx context.Context, request [16]byte) uint64 {
+	if request == [16]byte{} {
+		return 0
+	}
+	attempt, _ := strconv.ParseUint(incomingHeader(ctx, hizov1.MetaAttempt), 10, 63)
+	return attempt
+}
+
 // Caller is an authenticated principal. It is immutable except for its rate limiters. When
 // something changes, such as the principal's roles, the gate creates a new Caller.
 type Caller struct {
@@ -170,14 +179,15 @@ type Caller struct {
 	Claims     map[string]string // claims from the workload's identity provider
 
 	private     []byte // Claims, encoded for the encrypted part of audit records
-	privateHTTP []byte // like the private field, with protocol=http added
+	privateHTTP []byte // same as the `private` field, plus the claim protocol=http
 	reads       []fsm.Read
+	cacheKey    [32]byte // callers with the same key share cached authorization decisions
 	limits      *ratelimit.Principal
 }
 
-// callers caches authenticated callers by token. An entry is valid only while the stored objects
-// that it was built from are unchanged. Using a stale entry would be harmless, because the state
-// machine checks those objects again before it applies a command.
+// callers caches authenticated callers by token. An entry becomes stale when a stored object that
+// it was built from changes. A stale entry cannot grant access, because the state machine rechecks
+// those objects before it applies a command.
 type callers = cache[[32]byte, *Caller] // keyed by token hash
 
 // isCurrent reports whether all objects in a read set are unchanged since they were read.
@@ -190,13 +200,12 @@ func isCurrent(store *fsm.Store, reads []fsm.Read) bool {
 	return true
 }
 
-// authenticate identifies the caller from its token. It checks the token's expiry against the
-// replicated cluster time, because a node whose own clock is far ahead would otherwise reject every
-// token.
+// authenticate identifies the caller from the call's token. Expiry is checked against the
+// replicated cluster time, so that a node with a fast clock does not reject valid tokens.
 //
-// After an outage of the whole cluster, cluster time lags far behind real time, so an expired token
-// may pass this check. In that case the call's command waits until cluster time has caught up, and
-// the state machine checks the token again.
+// After a full cluster outage, cluster time lags behind real time, so an expired token may pass
+// this check. The state machine checks the token again once cluster time has caught up, before it
+// applies the call's command.
 func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 	if !a.origin.hasToken {
 		return nil, g.rejectUnauthenticated(ctx, a.origin)
@@ -229,9 +238,8 @@ func expired(store *fsm.Store, now, end int64) bool {
 }
 
 // rejectUnauthenticated counts a call without a valid token, and returns the error for the client.
-// Before it rejects the token, it confirms that this node is still the leader. If this process was
-// paused, a new leader may have issued the token in the meantime. Other calls notice a leader
-// change when their commit fails, but this call commits nothing.
+// It first confirms that this node is still the leader, because a deposed leader does not know the
+// tokens that the new leader has issued.
 func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	if err := g.limiter.AllowUnauthenticated(o.addr); err != nil {
 		return err // no need to count the call here: the limiter counts its own rejections
@@ -245,9 +253,9 @@ func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	return apierror.New(hizov1.ReasonUnauthenticated)
 }
 
-// identify loads the token, its principal and the principal's roles. For each object, it reads the
-// log index of the last change before it reads the object itself. If the object changes in between,
-// the command carries the older index, and the state machine rejects the command.
+// identify loads the token, its principal and the principal's roles. It reads each object's
+// modification index before the object itself, so that the state machine can detect any concurrent
+// change.
 func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	hash := a.origin.token
 	object := fsm.ObjToken(hash[:])
@@ -259,11 +267,33 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	if err := a.VerifyMAC(token, token.MAC, object); err != nil {
 		return nil, err
 	}
+	c, err := g.loadCaller(ctx, a, &token, reads)
+	if err != nil {
+		return nil, err
+	}
+	c.TokenHash, c.cacheKey = hash, hash
+	claims := map[string]string{"method": token.Method, "token": auth.TokenID(hash)}
+	if token.Binding != "" {
+		claims["issuer"], claims["binding"] = token.Issuer, token.Binding
+	}
+	c.setAuditClaims(claims)
+	return c, nil
+}
+
+// setAuditClaims sets the claims for the encrypted part of the caller's audit records.
+func (c *Caller) setAuditClaims(claims map[string]string) {
+	c.private = envelope.EncodeClaims(claims)
+	c.privateHTTP = envelope.EncodeClaims(withProtocol(claims))
+}
+
+// loadCaller builds the Caller for a verified token. The `reads` argument lists the stored objects
+// that were already read to verify the token.
+func (g *Gate) loadCaller(ctx context.Context, a *Attempt, token *fsm.Token, reads []fsm.Read) (*Caller, error) {
 	principal, err := name.ParsePrincipal(token.Principal)
 	if err != nil {
 		return nil, err
 	}
-	object = ObjPrincipal(principal)
+	object := ObjPrincipal(principal)
 	reads = append(reads, fsm.Read{Object: object, Index: a.Store.Index(object)})
 	enabled, err := a.Enabled(principal)
 	if err != nil {
@@ -278,10 +308,9 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A SecurityEngineer may use a token from a device code login only if the SSO provider's
-	// settings allow that. The login checked this too, but the user may have been given the role
-	// since. The provider's settings are not added to the read set, because any change to them
-	// revokes the token anyway.
+	// Reject a SecurityEngineer's token from an OAuth device flow login, unless the SSO settings
+	// allow such logins. This is checked on use, because the user may have been granted the role
+	// after logging in. Changing the settings revokes the token, so `reads` need not include them.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
 		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {
@@ -291,10 +320,9 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 			return nil, err
 		}
 	}
-	private := map[string]string{"method": token.Method, "token": auth.TokenID(hash)}
 	var claims map[string]string
 	if token.Binding != "" {
-		ok, rest, err := g.federation.BindingStillMatches(federation.State{Store: a.Store, Verify: a.VerifyMAC}, &token)
+		ok, rest, err := g.federation.BindingStillMatches(federation.State{Store: a.Store, Verify: a.VerifyMAC}, token)
 		if err != nil {
 			return nil, err
 		}
@@ -302,14 +330,11 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 			return nil, g.rejectUnauthenticated(ctx, a.origin)
 		}
 		reads, claims = append(reads, rest...), federation.Facts(token.Claims)
-		private["issuer"], private["binding"] = token.Issuer, token.Binding
 	}
 	return &Caller{
 		Principal: principal, Name: token.Principal, Roles: roles, Method: token.Method,
-		TokenHash: hash, Expires: token.Expires, MaxExpires: token.MaxExpires, reads: reads,
-		private: envelope.EncodeClaims(private), Claims: claims, Issuer: token.Issuer, Binding: token.Binding,
-		privateHTTP: envelope.EncodeClaims(withProtocol(maps.Clone(private))),
-		limits:      g.limiter.Principal(token.Principal),
+		Expires: token.Expires, MaxExpires: token.MaxExpires, Claims: claims, Issuer: token.Issuer,
+		Binding: token.Binding, reads: reads, limits: g.limiter.Principal(token.Principal),
 	}, nil
 }
 

@@ -18,8 +18,8 @@ import (
 )
 
 // Ceremony commits an action that key holders authorize with their key shares instead of a token.
-// The body function verifies the shares, and returns the command and its audit records. If it
-// returns no command, nothing is committed.
+// The `body` callback verifies the shares, and returns the Raft command and audit records to
+// commit. If the command is nil, nothing is committed.
 func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Body, []fsm.Audit, error)) error {
 	from := originOf(ctx)
 	ctx, done := auditContext(ctx)

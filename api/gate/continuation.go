@@ -26,10 +26,12 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
-// Continue is like Do, for one page of a paginated query. If the continuation argument is a valid
-// MAC from Result.Continuation, the query was already audited, so this call is audited only if it
-// is denied. Otherwise the call is audited as a new query. Continue overwrites c.Prepare. Call
-// Recheck before returning the page. Do not use Continue for calls that return secret values.
+// Continue is like Do, for one page of a paginated query. The `continuation` argument is the MAC
+// from Result.Continuation. If the MAC is valid, the query has already been audited, so only a
+// denial is audited. Otherwise the page is audited as a new query.
+//
+// Continue overwrites c.Prepare. Call Recheck before returning the page. Do not use Continue for
+// calls that return secret values.
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
 	c.Prepare = func(a *Attempt) error {
 		want, err := continuationOf(a.View, a.Caller.TokenHash, request)

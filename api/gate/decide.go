@@ -23,10 +23,10 @@ type verdict struct {
 	granted           bool // copy of Subject.Granted
 	needsNoPermission bool
 	reads             []fsm.Read // objects that the decision depends on; the policies are always last
-	audit             fsm.Audit  // audit record for an allowed call, without its encrypted part
-	bind              []byte     // associated data for encrypting the audit record's encrypted part
-	// set holds the policies that were evaluated. It is nil if a hard-coded rule denied the call,
-	// in which case the `missing` field holds the reason.
+	audit             fsm.Audit  // unencrypted fields of the audit record to write if the call is allowed
+	bind              []byte     // associated data (AAD) for encrypting the audit record's sensitive fields
+	// `set` holds the evaluated policies. It is nil if a hard-coded rule denied the call; `missing`
+	// then holds the reason.
 	set     *policy.Set
 	missing string
 	subject int // 1-based index of the subject that the hard-coded rule denied; 0 means all
@@ -35,7 +35,7 @@ type verdict struct {
 // verdictKey identifies a cached verdict. Verdicts with different audit records must have different
 // keys, even if the policies treat them alike.
 type verdictKey struct {
-	token    [32]byte
+	caller   [32]byte
 	action   policy.Action
 	resource policy.Resource
 	name     string
@@ -54,9 +54,9 @@ type policies struct {
 	err   error
 	known bool
 
-	// verdicts caches the decisions of the current policy set. An entry is valid only while the
-	// objects that it depends on are unchanged. If a stale entry is used anyway, the state machine
-	// rejects the command. Lookups do not need mu.
+	// `verdicts` caches the decisions of the current policy set. An entry becomes stale when an
+	// object that it depends on changes. The state machine rejects commands based on stale entries.
+	// Lookups do not need mu.
 	verdicts cache[verdictKey, *verdict]
 }
 
@@ -144,12 +144,11 @@ func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) 
 
 func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	key := verdictKey{
-		token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail,
+		caller: a.Caller.cacheKey, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail,
 		granted: t.Granted,
 	}
-	// Use a cached decision only if it was made for the same version of the caller's token and
-	// roles, and the policies have not changed since. The authenticate method has already checked
-	// that a.Caller is up to date.
+	// Use a cached decision only if the caller's token, the caller's roles and the policies are all
+	// unchanged. The authenticate method has already checked that a.Caller is up to date.
 	if v := g.policies.verdicts.get(key); v != nil {
 		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], a.Caller.reads) && isCurrent(a.Store, v.reads[n:]) {
 			return v, nil

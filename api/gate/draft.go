@@ -51,10 +51,9 @@ func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// IsFieldName reports whether the secret is known to have a field with the given name. Any other
-// text is unsafe to log, because it might be a secret value that a user pasted by mistake. The
-// result is true if the given version is readable and has the field. It may also be true if another
-// version has the field. Authorization does not depend on the result.
+// IsFieldName reports whether the secret is known to have the named field, in the given version or
+// possibly in another version. Log a field name only if the result is true: unknown text could be a
+// secret value pasted by mistake.
 func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	name := fieldName{ref.Vault, ref.Path, field}
 	if a.gate.fieldNames.get(name) == name { // a cache hit avoids decrypting the version again

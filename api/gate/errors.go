@@ -71,9 +71,9 @@ func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error 
 	return apierror.WithObject(err, strings.Join(objects, " or "))
 }
 
-// describeObject returns the kind and name of a subject's object, for an error message. For a
-// secret, it assumes that the secret itself exists, and describes the requested version as the
-// missing object.
+// describeObject returns the kind and name of the resource in t, for an error message. For a
+// secret, the result is "requested version of secret NAME", because the secret itself is assumed to
+// exist.
 func describeObject(t Subject) string {
 	switch kind := t.Resource.Kind(); {
 	case kind == "secret" && strings.HasPrefix(string(t.Action), "rotation."):

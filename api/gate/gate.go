@@ -2,10 +2,9 @@
 //
 //	authenticate → authorize → (encrypt) → record in the log → apply → release
 //
-// A service describes its request in a Call. The service never sees a token, makes an authorization
-// decision, or writes to the Raft log itself. It decrypts only the ciphertexts that the state
-// machine returns for an audited call. To derive one secret version from another, it uses a Draft,
-// which exposes no plaintext.
+// A service describes its request in a Call, and leaves token handling, authorization and Raft
+// writes to the gate. A service may decrypt only the ciphertexts that the state machine returns for
+// an audited call. To edit a secret without seeing its plaintext, a service uses a Draft.
 //
 // If the node crashes before the call's command is in the Raft log, the call has no effect. If it
 // crashes later, the call is audited, whether or not the client received a response.
@@ -64,8 +63,8 @@ type Config struct {
 	Logger        *slog.Logger
 	Tracer        Tracer               // nil disables tracing
 	KnownNetworks *limit.KnownNetworks // client networks that recently made an authenticated call
-	// OnAuthenticated, if set, is called when a token proves valid although the preliminary check
-	// in ReadToken did not find it.
+	// OnAuthenticated, if set, is called when the gate accepts a token that the earlier lookup in
+	// Gate.ReadToken did not find.
 	OnAuthenticated func(ctx context.Context)
 	RateLimits      ratelimit.Config
 
@@ -163,10 +162,9 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Read is like Do, for a call whose response is read from the store. It runs the collect function
-// to build the response after the call's audit record is applied. If an object that the
-// authorization depends on changes while collect runs, the gate discards the response and repeats
-// the call, with a new audit record.
+// Read is like Do, for a call whose response is read from the store. The `collect` callback builds
+// the response after the call has been audited. If an object that the authorization depends on
+// changes meanwhile, the gate discards the response and repeats the call, with a new audit record.
 func Read[T any](ctx context.Context, g *Gate, c *Call, collect func(res *Result) (T, error)) (T, error) {
 	var none T
 	for range maxAttempts {
@@ -218,8 +216,8 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Validity tells how long the result of Recheck may be reused on an unsealed node. The result stays
-// valid while the objects in readSet are unchanged and cluster time is before `until` (Unix
+// Validity tells how long the result of Gate.Recheck may be reused while the node is unsealed. The
+// objects in `readSet` must be unchanged, and cluster time must be earlier than `until` (Unix
 // milliseconds). If a policy depends on the time, `until` is 0.
 func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	if a.timed {
@@ -267,6 +265,11 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 	if a.Caller, err = g.authenticate(ctx, a); err != nil {
 		return err
 	}
+	return g.setSubjects(ctx, c, a)
+}
+
+// setSubjects sets a.Subjects, the actions and resources that the call must be authorized for.
+func (g *Gate) setSubjects(ctx context.Context, c *Call, a *Attempt) error {
 	if a.Subjects = c.Subjects; c.Self != "" {
 		a.Subjects = []Subject{OnIdentity(c.Self, a.Caller.Principal)}
 	}
@@ -323,7 +326,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 			return nil, err
 		}
 	}
-	cmd := fsm.Command{Principal: a.Caller.Name, Request: a.RequestID}
+	cmd := fsm.Command{Principal: a.Caller.Name, Request: a.RequestID, Attempt: attemptOf(ctx, a.RequestID)}
 	if c.Body != nil {
 		cmd.Body, err = c.Body(a)
 		if err != nil && g.isReplay(c, a) {
@@ -341,7 +344,12 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 			return nil, err
 		}
 	}
-	if cmd.Audits, err = g.buildAudits(c, a, verdicts); err != nil {
+	if a.start != nil {
+		err = a.start.addLogin(ctx, c, a, verdicts, &cmd)
+	} else {
+		cmd.Audits, err = g.buildAudits(c, a, verdicts)
+	}
+	if err != nil {
 		return nil, err
 	}
 	cmd.Reads = a.readSet()
@@ -359,8 +367,9 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		g.catchUp(ctx, c, a, result)
 		return nil, err
 	}
-	if result.Duplicate && !c.NoReplay && !isCurrent(a.Store, cmd.Reads) {
-		// the state machine skips its staleness check for a duplicate request, so reauthorize
+	if result.Duplicate && !c.NoReplay && a.start == nil && !isCurrent(a.Store, cmd.Reads) {
+		// the state machine does not check the authorization of a duplicate request, so authorize
+		// it again
 		g.evictCaller(a)
 		return nil, ErrSuperseded
 	}
@@ -370,13 +379,13 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 func (a *Attempt) newResult(result fsm.Result) *Result {
 	return &Result{
 		View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(),
-		subjects: a.Subjects,
+		subjects: a.Subjects, oneRecord: a.start != nil,
 	}
 }
 
-// isReplay reports whether a call is a retry of a request that was already applied. The state
-// machine then returns the stored result and ignores the command's body, so an error from Call.Body
-// can be ignored. Such errors are common: for example, a retried delete no longer finds the object.
+// isReplay reports whether a call retries a request that was already applied. If so, the client
+// gets the original result even if Call.Body now fails, for example because the object has already
+// been deleted.
 func (g *Gate) isReplay(c *Call, a *Attempt) bool {
 	return c.Mutation != nil && !c.NoReplay && a.IsRetry()
 }
@@ -406,6 +415,9 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 		g.evictCaller(a)
 		return ErrSuperseded
 	case fsm.CodeExpired:
+		if a.start != nil {
+			break // the credential of the login has expired
+		}
 		if token, ok := a.Store.Token(a.origin.token[:]); ok && a.Store.Time() < token.Expires {
 			// The token is still valid, so some other object that the command uses has expired.
 			// Start another attempt.
@@ -419,9 +431,8 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 // auditTimeout is how long an audit record may take to commit after the client has disconnected.
 const auditTimeout = 10 * time.Second
 
-// auditContext returns a context that outlives ctx by auditTimeout, so that a client can't prevent
-// an audit record by disconnecting. The record matters even if no response is sent, because the
-// client may have inferred the decision from the timing.
+// auditContext returns a context that outlives ctx by auditTimeout, so that a client cannot avoid
+// an audit record by disconnecting.
 func auditContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(auditTimeout, cancel) })
@@ -525,8 +536,8 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	// A Read with Index 0 says that the object does not exist, so this waits until the token
-	// appears.
+	// The Index field is 0, meaning "does not exist", so this call waits until the token is
+	// created.
 	a.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(a.origin.token[:])})
 }
 

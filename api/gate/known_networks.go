@@ -2,16 +2,13 @@ package gate
 
 import "github.com/hizo/hizo/fsm"
 
-// loginsWithin is the maximum number of recent audit records that learnLogins reads per call. On a
-// busy cluster, learnLogins therefore misses some logins. That is harmless. Marking a network as
-// known only matters if it logs in often enough to hit the rate limits for unknown networks, and
-// then one of its logins is soon seen.
+// loginsWithin limits how many recent audit records learnLogins reads per call. Missing a login is
+// harmless, because a busy network soon logs in again.
 const loginsWithin = 256
 
-// learnLogins scans the audit log for logins, and marks their source networks as known, which gives
-// them priority in rate limiting. Followers learn of logins only this way, because the leader
-// handles all logins. The scan starts at the given sequence number, and learnLogins returns the
-// number at which the next scan should start.
+// learnLogins marks the source networks of recent logins as known, which gives them priority in
+// rate limiting. It finds the logins in the audit log, because followers do not handle logins
+// themselves. The scan starts at sequence number `from`. The result is the start of the next scan.
 func (g *Gate) learnLogins(from uint64) uint64 {
 	v, err := g.localView()
 	if err != nil {

@@ -12,16 +12,17 @@ import (
 )
 
 // FindLink returns the one-time link with the given hash, if it is still valid for one of the given
-// uses. The link's User is never empty. The link's creator knows its secret code and could use it,
-// so the link is valid only while the creator is an enabled SecurityEngineer. Any change to the
-// creator's user record invalidates the link permanently.
+// uses. The link's User is never empty.
+//
+// A link is valid only while its creator is an enabled SecurityEngineer, because the creator knows
+// the link's secret code. Any change to the creator's user record invalidates the link permanently.
 func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	a.DependOn(fsm.ObjLink(hash))
 	l, ok := a.Store.Link(hash)
 	if !ok || l.Remaining()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
-	l.Hash = hash // bind the MAC check to the requested hash, so that a copy of another link's record fails
+	l.Hash = hash // verify the MAC against the requested hash, to detect a record copied from another link
 	if err := a.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
 		return fsm.Link{}, false, err
 	}

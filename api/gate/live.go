@@ -12,10 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LiveView represents a page of the web UI that repeats its queries whenever the state changes. Its
-// first call is audited, with the name of the page. Later calls are authorized as usual but not
-// audited, except for the first denial of each action. All calls must use the same token, and must
-// neither change state nor return a secret value.
+// LiveView represents a web UI page that repeats its queries whenever the cluster's state changes.
+// Every call is authorized, but only the first call and the first denial of each action are
+// audited. All calls must use the same token. They must not change state or return secret values.
 //
 // Only server code can create a LiveView, so a client can't use one to avoid being audited.
 type LiveView struct {
@@ -28,9 +27,9 @@ type liveKey struct{}
 
 var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
 
-// WithLiveView returns a new LiveView and the context for its calls. The screen argument is a
-// constant page name for the audit record. The address argument identifies what the page shows. It
-// may contain user input, so it goes into the encrypted part of the record.
+// WithLiveView returns a new LiveView and the context for its calls. The `screen` argument is a
+// constant page name for the audit record. The `address` argument identifies the page's content. It
+// may contain user input, so it is audited in encrypted form.
 func WithLiveView(ctx context.Context, screen, address string) (context.Context, *LiveView) {
 	l := &LiveView{screen: screen, address: address}
 	return context.WithValue(ctx, liveKey{}, l), l

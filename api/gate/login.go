@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/hex"
@@ -15,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
@@ -60,7 +62,8 @@ type Login struct {
 	// Mutation is the request message if the login consumes a one-time credential. The cluster then
 	// uses the request ID to recognize retries. Mutation is nil for logins that can safely be
 	// repeated.
-	Mutation proto.Message
+	Mutation  proto.Message
+	SingleUse bool // true if the login consumes one of the credential's limited uses; Verify may set it
 	// Verify reports whether the caller has proven to be the owner of the account. It must call
 	// Attempt.DependOn for every stored object that it reads.
 	Verify func(ctx context.Context, a *Attempt) (bool, error)
@@ -94,43 +97,66 @@ func errFederated() error {
 // Login verifies the caller's identity, audits the login, and only then returns a token. A failed
 // attempt is audited before the response is sent. The response time does not reveal whether the
 // account exists.
-func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, error) {
+func (g *Gate) Login(ctx context.Context, l *Login) (out *hizov1.LoginResponse, err error) {
+	err = g.verifyLogin(ctx, l, func(ctx context.Context, a *Attempt) error {
+		out, err = g.logIn(ctx, l, a)
+		return err
+	})
+	return out, err
+}
+
+// verifyLogin applies the rate limits and verifies the credential. If the credential is invalid, it
+// audits the failure. Otherwise it calls the `commit` callback, and starts over if the callback
+// returns ErrSuperseded.
+func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Context, *Attempt) error) error {
 	from := originOf(ctx)
 	var request [16]byte
+	// rate limit charge against the client's address; nil once the principal is charged instead
+	var charged *ratelimit.Login
 	for n := range maxAttempts {
 		a, err := g.newAttempt(&Call{}, from)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		if n == 0 {
 			if l.Mutation != nil {
 				if request, err = requestID(ctx, a.Now); err != nil {
-					return nil, err
+					return err
 				}
 			}
-			if err := g.limitLogin(a, l); err != nil {
-				return nil, err
+			if charged, err = g.limiter.AllowLogin(from.addr, l.guessableAccount()); err != nil {
+				g.metrics.rateLimited.Inc()
+				return err
 			}
 		}
 		a.RequestID = request
 		proven, err := l.Verify(ctx, a)
 		if err != nil {
 			g.countUndecided(a, l, err)
-			return nil, err
+			return err
+		}
+		if proven && charged != nil && l.spentCode(ctx, a) == fsm.CodeOK {
+			if err := charged.Prove(l.Account.String(), g.clock()); err != nil {
+				g.metrics.rateLimited.Inc()
+				g.throttle.count(countKey{
+					principal: l.Account.String(), action: actionLogin, decision: fsm.Failed, detail: detailStopped,
+				}, from.addr, l.Account.String())
+				return err
+			}
+			charged = nil
 		}
 		ctx, done := auditContext(ctx) // audit the decision even if the client disconnects
 		defer done()
-		var out *hizov1.LoginResponse
 		if proven {
-			out, err = g.logIn(ctx, l, a)
+			err = commit(ctx, a)
 		} else {
 			err = g.rejectLogin(ctx, l, a)
 		}
 		if !errors.Is(err, ErrSuperseded) {
-			return out, err
+			return err
 		}
 	}
-	return nil, apierror.New(hizov1.ReasonSuperseded)
+	return apierror.New(hizov1.ReasonSuperseded)
 }
 
 // BeginLogin gives the early steps of a multi-step login, such as single sign-on, access to the
@@ -139,19 +165,33 @@ func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
-// limitLogin applies the login rate limit. Password logins also have a per-account limit, because
-// passwords can be guessed. Other logins have no per-account limit: their credentials have 256
-// random bits, and the limit would lock out a fleet of machines that log in as the same workload.
-func (g *Gate) limitLogin(a *Attempt, l *Login) error {
-	guessed := l.Account
+// guessableAccount returns the account name for a password login, and "" for any other login. The
+// result is the key for the per-account rate limit. Other credentials cannot be guessed, and
+// limiting them would let an attacker lock out a workload.
+func (l *Login) guessableAccount() string {
 	if l.Method != MethodPassword {
-		guessed = name.Principal{}
+		return ""
 	}
-	err := a.LimitLoginAttempt(guessed)
-	if err != nil {
-		g.metrics.rateLimited.Inc()
+	return l.Account.String()
+}
+
+// spentCode returns the code with which the state machine would reject a used or expired
+// credential, or fsm.CodeOK. If the login retries the request that consumed the credential, the
+// result is fsm.CodeOK.
+func (l *Login) spentCode(ctx context.Context, a *Attempt) fsm.Code {
+	if l.CheckUnused == nil {
+		return fsm.CodeOK
 	}
-	return err
+	code := l.CheckUnused(a)
+	if code == fsm.CodeOK || l.Mutation == nil {
+		return code
+	}
+	if first, retry := a.Store.RequestResult(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
+		if same, err := fingerprint(ctx, a.View, l.Mutation); err == nil && bytes.Equal(same, first.Fingerprint) {
+			return fsm.CodeOK
+		}
+	}
+	return code
 }
 
 // countUndecided counts a login that was aborted before it was accepted or rejected, for example
@@ -188,8 +228,8 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	}
 	resource, reads := knownAccount(a.Store, l.Account.String()), a.readSet()
 	if resource != l.Account.String() {
-		// Drop the read set, because it would put the unknown account name into the Raft log. The
-		// name may be a password that was typed into the wrong field.
+		// Clear `reads`, which would put the unknown account name into the Raft log. The name may
+		// be a password typed into the wrong field.
 		reads = nil
 	}
 	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
@@ -215,22 +255,12 @@ func (l *Login) detail() string {
 	return l.Method + ": " + l.DenialReason
 }
 
-// limitSpent throttles logins with a used or expired one-time credential, like other failed logins.
-// The first few such logins from a network go on to the state machine, which rejects and audits
-// each one. Further such logins are only counted, and limitSpent itself returns the error that the
-// state machine would return.
-func (g *Gate) limitSpent(l *Login, a *Attempt) error {
-	if l.CheckUnused == nil {
-		return nil
-	}
-	code := l.CheckUnused(a)
-	if code == fsm.CodeOK {
-		return nil
-	}
-	if first, retry := a.Store.RequestResult(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
-		return nil
-	}
-	if g.limiter.MayAuditFailedLogin(a.origin.addr) {
+// limitSpent throttles logins that present a used or expired one-time credential. The first few
+// from each network pass, so that the state machine rejects and audits them. Further attempts are
+// rejected here, and are counted instead of audited individually.
+func (g *Gate) limitSpent(ctx context.Context, l *Login, a *Attempt) error {
+	code := l.spentCode(ctx, a)
+	if code == fsm.CodeOK || g.limiter.MayAuditFailedLogin(a.origin.addr) {
 		return nil
 	}
 	g.throttle.count(countKey{
@@ -241,48 +271,26 @@ func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 
 // logIn commits the login with its audit record, and then returns the new token.
 func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginResponse, error) {
-	if err := g.limitSpent(l, a); err != nil {
+	if err := g.limitSpent(ctx, l, a); err != nil {
 		return nil, err
 	}
-	text := auth.NewToken(auth.AccessToken)
-	hash := text.Hash()
-	who := l.Account.String()
-	token := fsm.Token{
-		Hash: hash[:], Principal: who, Method: l.Method, Issued: a.Now,
-		Expires: a.Now + l.TTL.Milliseconds(), MaxExpires: a.Now + MaxTokenTTL.Milliseconds(),
-	}
+	who, token := l.Account.String(), l.describeToken(a)
 	if err := a.asSession(l.Account, &token); err != nil {
 		g.countUndecided(a, l, err)
 		return nil, err
 	}
-	if l.NotAfter != 0 {
-		token.MaxExpires = min(token.MaxExpires, l.NotAfter)
-		token.Expires = min(token.Expires, token.MaxExpires)
-	}
-	if p := l.Proof; p != nil {
-		token.Issuer, token.IssuerEpoch = p.Issuer.Name, p.Issuer.Epoch
-		token.Binding, token.BindingEpoch, token.Claims = p.Binding.Name, p.Binding.Epoch, p.Claims
-	}
-	if l.Certificate != nil {
-		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
-		token.BindingEpoch = a.Store.Origin(fsm.ObjCertificate(l.Certificate)).Epoch
-	}
-	if l.SecretID != nil {
-		token.Claims = []fsm.Claim{{Name: fsm.ClaimSecretID, Value: hex.EncodeToString(l.SecretID)}}
-	}
-	var err error
-	if token.MAC, err = a.MAC(token); err != nil {
+	l.capExpiry(&token) // asSession may have changed the expiry, so cap it again
+	out, id, err := l.issueToken(a, &token)
+	if err != nil {
 		return nil, err
 	}
-	cmd := fsm.Command{Principal: who, Request: a.RequestID, Body: &fsm.Login{Token: token, Certificate: l.Certificate}}
-	if l.Body != nil {
-		if cmd.Body, err = l.Body(a, token); err != nil {
-			g.countUndecided(a, l, err)
-			return nil, err
-		}
+	cmd := fsm.Command{Principal: who, Request: a.RequestID, Attempt: attemptOf(ctx, a.RequestID)}
+	if cmd.Body, err = l.command(a, token); err != nil {
+		g.countUndecided(a, l, err)
+		return nil, err
 	}
 	cmd.Reads = a.readSet()
-	audit, err := a.auditLogin(l, who, who, map[string]string{"token": text.ID()})
+	audit, err := a.auditLogin(l, who, who, map[string]string{"token": id})
 	if err != nil {
 		return nil, err
 	}
@@ -301,20 +309,80 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 		return nil, err
 	}
 	g.metrics.countLogin(l.Method, "success")
-	out := &hizov1.LoginResponse{Token: text.Reveal(), Principal: who, ExpiresUnix: token.Expires / 1000}
-	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialExpiry/1000
-	for _, b := range a.Store.Roles(who) {
-		out.Roles = append(out.Roles, b.Role)
-	}
+	out.Roles = roleNames(a.Store, who) // read the roles now, because the login may have changed them
 	sendAccessNotice(ctx, a.Store, l.Account, out.GetRoles())
 	return out, nil
 }
 
+func roleNames(store *fsm.Store, principal string) (names []string) {
+	for _, b := range store.Roles(principal) {
+		names = append(names, b.Role)
+	}
+	return names
+}
+
+// describeToken builds the token record for a verified login. The hash and the MAC are not set yet.
+func (l *Login) describeToken(a *Attempt) fsm.Token {
+	token := fsm.Token{
+		Principal: l.Account.String(), Method: l.Method, Issued: a.Now,
+		Expires: a.Now + l.TTL.Milliseconds(), MaxExpires: a.Now + MaxTokenTTL.Milliseconds(),
+	}
+	if p := l.Proof; p != nil {
+		token.Issuer, token.IssuerEpoch = p.Issuer.Name, p.Issuer.Epoch
+		token.Binding, token.BindingEpoch, token.Claims = p.Binding.Name, p.Binding.Epoch, p.Claims
+	}
+	if l.Certificate != nil {
+		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
+		token.BindingEpoch = a.Store.Origin(fsm.ObjCertificate(l.Certificate)).Epoch
+	}
+	if l.SecretID != nil {
+		token.Claims = []fsm.Claim{{Name: fsm.ClaimSecretID, Value: hex.EncodeToString(l.SecretID)}}
+	}
+	l.capExpiry(&token)
+	return token
+}
+
+// capExpiry ensures that a token expires no later than Login.NotAfter.
+func (l *Login) capExpiry(token *fsm.Token) {
+	if l.NotAfter != 0 {
+		token.MaxExpires = min(token.MaxExpires, l.NotAfter)
+		token.Expires = min(token.Expires, token.MaxExpires)
+	}
+}
+
+// issueToken generates the text of a token, and sets the token's hash and MAC. It returns the
+// response to send once the token is stored, and the token's ID for the audit log.
+func (l *Login) issueToken(a *Attempt, token *fsm.Token) (_ *hizov1.LoginResponse, id string, err error) {
+	text := auth.NewToken(auth.AccessToken)
+	hash := text.Hash()
+	token.Hash = hash[:]
+	if token.MAC, err = a.MAC(*token); err != nil {
+		return nil, "", err
+	}
+	return &hizov1.LoginResponse{
+		Token: text.Reveal(), Principal: token.Principal, ExpiresUnix: token.Expires / 1000,
+		MaxExpiresUnix: token.MaxExpires / 1000, CredentialExpiresUnix: l.CredentialExpiry / 1000,
+	}, text.ID(), nil
+}
+
+// command returns the command that checks the login's credential and stores the token.
+func (l *Login) command(a *Attempt, token fsm.Token) (fsm.Body, error) {
+	if l.Body != nil {
+		return l.Body(a, token)
+	}
+	return &fsm.Login{Token: token, Certificate: l.Certificate}, nil
+}
+
+// auditClaims adds the login's method and claims to the claims of an audit record.
+func (l *Login) auditClaims(claims map[string]string) map[string]string {
+	claims["method"] = l.Method
+	maps.Copy(claims, l.Claims)
+	return claims
+}
+
 // auditLogin builds the audit record of a login. The caller fills in the decision and the detail.
 func (a *Attempt) auditLogin(l *Login, principal, resource string, private map[string]string) (fsm.Audit, error) {
-	private["method"] = l.Method
-	maps.Copy(private, l.Claims)
-	if a.origin.http {
+	if private = l.auditClaims(private); a.origin.http {
 		private = withProtocol(private)
 	}
 	sealed, err := a.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), a.origin.addr, "", a.RequestID,

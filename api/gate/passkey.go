@@ -45,9 +45,8 @@ var namingFields = []protoreflect.Name{
 	"enable", "lift",
 }
 
-// signable holds the parts of a request that a passkey signs. They are captured before the service
-// runs, because the service wipes the secret values in the request. All attempts of a call share
-// one signable.
+// signable holds the parts of a request that a passkey signs. The gate captures them early, because
+// the service later wipes the request's secret values. All attempts of a call share the same value.
 type signable struct {
 	digest       [sha256.Size]byte
 	subjectNames map[string]string
@@ -89,8 +88,8 @@ type signature struct {
 }
 
 // needsSignature reports whether a call requires a passkey signature. Policies see the result as
-// context.confirmed, even before the user has signed. That way the gate can authorize the call
-// first, and ask for a signature only if the call would be allowed.
+// context.confirmed even before the user has signed, so the user is asked to sign only for calls
+// that would be allowed.
 func (a *Attempt) needsSignature(ctx context.Context) bool {
 	if a.origin.web == "" {
 		return false
@@ -184,10 +183,9 @@ func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof stri
 	return p.String(), nil
 }
 
-// consumeSignature ensures that a passkey signature is used only once, even across a leader change.
-// A mutation needs no extra step: the signature covers its request id, and the cluster applies each
-// request id only once. For other calls, consumeSignature commits a log entry that marks the
-// signature as used. If the leader fails after that commit, the user must sign again.
+// consumeSignature marks a passkey signature as used by committing a Raft log entry, so that the
+// signature cannot be replayed on any leader. Calls that are deduplicated by request ID skip this
+// step, because the signature covers that ID.
 func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
 	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {
@@ -210,8 +208,8 @@ func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *f
 	return nil
 }
 
-// PasskeyNeeded returns the error that asks the browser for a WebAuthn ceremony with the given
-// options. The gate does not audit this error.
+// PasskeyNeeded returns the error that asks the browser to prompt for a passkey, using the given
+// WebAuthn options. The error is not audited.
 func PasskeyNeeded(options string) error {
 	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
 }
@@ -233,7 +231,7 @@ func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
 	if !ok {
 		return nil, nil
 	}
-	p.User = user // bind the MAC check to the requested user, so that a copy of another user's list fails
+	p.User = user // verify the MAC against the requested user, to detect a list copied from another user
 	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
 }
 

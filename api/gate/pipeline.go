@@ -24,9 +24,9 @@ type Run struct {
 	refs map[string][]string
 }
 
-// CallerRun returns the pipeline that the caller runs. A workload's pipeline is determined by its
-// identity. A user requests a pipeline by name, and needs permission to run it. The gate retries
-// the call if the pipeline or that permission changes before the command is applied.
+// CallerRun returns the pipeline that the caller runs. A workload's identity determines its
+// pipeline. A user names a pipeline in the request, and needs permission to run it. If the pipeline
+// or the permission changes before the Raft command is applied, the gate retries the call.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller.Principal, a.named)
 	a.run = run
@@ -196,8 +196,8 @@ func (run *Run) hint(t *Subject) string {
 	return ""
 }
 
-// asPipeline starts the detail text of the audit record whenever a user makes a call while running
-// a pipeline, even if the call is denied. It is stored in the audit log, so it must not change.
+// asPipeline is the prefix of an audit record's detail text when a user calls on behalf of a
+// pipeline. Do not change the text: existing audit logs contain it.
 const asPipeline = "as pipeline "
 
 // withPipeline prefixes the detail text of an audit record with the pipeline that the user asked to

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"strings"
 
@@ -26,13 +27,15 @@ func (v View) sealPrivate(
 		envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
-// OpenPrivate decrypts the encrypted part of an audit record. It returns the zero value if the
-// record has no encrypted part.
+// OpenPrivate decrypts the encrypted part of an audit record, or returns the zero value if there is
+// none. When a job logs in and fetches secrets in one call, only the login's record returns the
+// login claims.
 func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	if len(rec.Private) == 0 {
 		return envelope.PrivatePart{}, nil
 	}
-	action := rec.Action
+	whole := rec.Whole()
+	action := whole.Action
 	// The state machine renames these two actions when it stores the record. The ciphertext is
 	// bound to the original action name, so restore that name.
 	switch action {
@@ -41,15 +44,19 @@ func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePa
 	case fsm.ActionRemove:
 		action = string(policy.ClusterRemove)
 	}
-	b, err := envelope.OpenAudit(keys, envelope.AuditBind(rec.Principal, action, rec.Resource), rec.Private)
+	b, err := envelope.OpenAudit(keys, envelope.AuditBind(rec.Principal, action, whole.Resource), rec.Private)
 	if err != nil {
 		return envelope.PrivatePart{}, err
 	}
-	return envelope.DecodePrivatePart(b)
+	part, err := envelope.DecodePrivatePart(b)
+	if rec.PartNumber > 0 {
+		maps.DeleteFunc(part.Claims, func(name, _ string) bool { return strings.HasPrefix(name, "claim.") })
+	}
+	return part, err
 }
 
-// ReadPrivate is like OpenPrivate, for long-running calls. A root key rotation closes the keyring
-// that the call started with, and ReadPrivate then uses the current keyring.
+// ReadPrivate is like OpenPrivate, for long-running calls. If a root key rotation has closed the
+// call's original keyring, ReadPrivate uses the current keyring.
 func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	part, err := OpenPrivate(res.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
@@ -72,12 +79,7 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	}
 	audits := make([]fsm.Audit, len(verdicts))
 	for i, v := range verdicts {
-		audits[i] = v.audit
-		if c.Detail != "" {
-			audits[i].Detail = strings.TrimLeft(audits[i].Detail+" "+c.Detail, " ")
-		}
-		audits[i].Detail = a.withPipeline(audits[i].Detail)
-		audits[i].Generation = a.Cluster.AuditGeneration
+		audits[i] = a.publicAudit(c, v)
 		claims := claims
 		// Only the call's first audit record holds the passkey signature. The other records are
 		// linked to it by the request ID.
@@ -92,9 +94,18 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	return audits, nil
 }
 
-// buildDenials builds the audit records of a denied call. Every subject (action and resource) gets
-// a record, because the caller attempted all of them. A subject that would have been allowed on its
-// own is recorded as failed.
+// publicAudit builds the unencrypted fields of the audit record for one allowed action.
+func (a *Attempt) publicAudit(c *Call, v *verdict) fsm.Audit {
+	audit := v.audit
+	if c.Detail != "" {
+		audit.Detail = strings.TrimLeft(audit.Detail+" "+c.Detail, " ")
+	}
+	audit.Detail, audit.Generation = a.withPipeline(audit.Detail), a.Cluster.AuditGeneration
+	return audit
+}
+
+// buildDenials builds the audit records of a denied call, one for each requested action and
+// resource. An action that would have been allowed on its own is recorded as failed, not as denied.
 func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
@@ -128,9 +139,9 @@ func appendReason(detail, why string) string {
 	return detail + ": " + why
 }
 
-// fingerprint returns a digest of a state-changing request. Reusing a request ID with a different
-// fingerprint is an error. The digest covers the method name ("SecretService/Put") and is stored in
-// the Raft log, so renaming a method changes the stored format.
+// fingerprint returns a digest of a state-changing request, which is used to detect a request ID
+// that is reused for a different request. The digest covers the RPC name ("SecretService/Put") and
+// is stored in the Raft log, so renaming an RPC breaks compatibility.
 func fingerprint(ctx context.Context, v View, request proto.Message) ([]byte, error) {
 	full, ok := grpc.Method(ctx)
 	method, ours := strings.CutPrefix(full, "/hizo.v1.")

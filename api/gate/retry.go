@@ -6,13 +6,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FirstAttempt lets a call recognize that it is a retry, even though its effect is not recorded in
-// the Raft log. It stores a short, non-secret note under the call's request ID, and returns that
-// note. If an earlier attempt has already stored a note under that ID, FirstAttempt returns the
-// earlier note instead.
+// FirstAttempt lets a retried request learn what its first attempt saw. The first attempt stores
+// `note` under the request ID, and every attempt gets that stored note back. The note must be short
+// and must not be secret.
 //
-// If there is no request id or the commit fails, FirstAttempt returns the given note, as for a
-// first attempt. The call therefore still works on a leader that can't commit.
+// If the call has no request ID or the note cannot be committed, FirstAttempt returns `note`
+// unchanged.
 func (res *Result) FirstAttempt(ctx context.Context, note string) string {
 	id, err := requestID(ctx, res.Now)
 	if err != nil {

@@ -245,10 +245,9 @@ func (g *Gate) Run(ctx context.Context) {
 	}
 }
 
-// flushCounts commits the pending counts as audit records. A follower forwards them to the leader.
-// Counts that cannot be committed stay pending. Audit records about unauthenticated clients are
-// rate limited, so their counts may stay pending too, except in the last flush before the process
-// exits.
+// flushCounts commits the pending counts of rejected calls as audit records. If a commit fails, its
+// counts stay pending. Records for unauthenticated clients are rate limited unless `last` is true,
+// which marks the final flush before shutdown.
 func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	store := g.node.Store()
 	c, ok := store.Cluster()

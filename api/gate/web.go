@@ -21,9 +21,9 @@ const (
 type webKey struct{}
 
 // WithWebOrigin marks a context as belonging to a request on the web UI's port. Call it before
-// ReadToken. The origin argument is the configured address of the web UI, such as
-// https://hizo.example.com:8443. A login in this context creates a web session. The web port
-// accepts only web sessions, and no other port accepts them.
+// ReadToken. The `origin` argument is the web UI's configured address, such as
+// https://hizo.example.com:8443. A login in the returned context creates a web session, which is
+// valid only on the web port.
 func WithWebOrigin(ctx context.Context, origin string) context.Context {
 	return context.WithValue(ctx, webKey{}, origin)
 }

@@ -24,9 +24,9 @@ func webRuleOf(method string) webRule {
 		hizov1.SinkService_TestSink_FullMethodName:
 		return webSigned
 
-	// Web sessions cannot call these methods. They would return many secret values at once, or a
-	// credential for the API port, where no passkey is required.
-	case "", hizov1.SecretService_Inject_FullMethodName,
+	// Web sessions cannot call these methods. They return either many secret values at once, or a
+	// credential that would bypass the passkey requirement.
+	case "", hizov1.SecretService_Inject_FullMethodName, hizov1.SecretService_Start_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
 		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
 		hizov1.PipelineService_Reencrypt_FullMethodName,
@@ -66,9 +66,8 @@ func webRuleOf(method string) webRule {
 	return webSigned
 }
 
-// releasesValue reports whether the subject's action gives the caller a secret value, or
-// information about one. A web session may perform such an action only through
-// SecretService/Reveal, whatever webRuleOf says about other methods.
+// releasesValue reports whether t.Action discloses a secret value or information about a value. Web
+// sessions may perform these actions only through the SecretService/Reveal RPC.
 func releasesValue(t Subject) bool {
 	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open ||
 		t.Action == policy.Lease ||

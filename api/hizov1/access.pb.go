@@ -96,7 +96,7 @@ func (x *WhoCanRequest) GetDraftText() string {
 
 type WhoCanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// at most 1000; those that the draft policy changes come first, then sorted by principal
+	// at most 1000 access paths, sorted by principal; paths that the draft policy changes come first
 	Paths         []*AccessPath `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
 	Omitted       uint32        `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // number of paths omitted
 	unknownFields protoimpl.UnknownFields
@@ -154,11 +154,10 @@ type AccessPath struct {
 	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // "reveal", "inject" or "connect"
 	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`     // "role", "pipeline" or "policy"
 	Name      string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`     // name of the role, pipeline or policy
-	// the pipeline's variables that give access, as accepted by SetVariablesRequest.unset
+	// the pipeline variables that give access, in the format of SetVariablesRequest.unset
 	Variables []string `protobuf:"bytes,5,rep,name=variables,proto3" json:"variables,omitempty"`
-	// If kind is "pipeline", the pipeline's references to the secret. A role or policy gives access
-	// to all fields and versions, so for those kinds this lists at most the upstream server that uses
-	// the secret.
+	// If `kind` is "pipeline", the pipeline's references to the secret. Otherwise, the upstream
+	// server that uses the secret, if any.
 	References []string `protobuf:"bytes,6,rep,name=references,proto3" json:"references,omitempty"`
 	// policies that restrict this access by time, address or login; empty if it is unconditional
 	DependsOn     []string `protobuf:"bytes,7,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
@@ -330,12 +329,12 @@ type CheckPipelineResponse struct {
 	state     protoimpl.MessageState            `protogen:"open.v1"`
 	Runners   []string                          `protobuf:"bytes,1,rep,name=runners,proto3" json:"runners,omitempty"`     // enabled workloads and users that may run the pipeline
 	Variables []*CheckPipelineResponse_Variable `protobuf:"bytes,2,rep,name=variables,proto3" json:"variables,omitempty"` // at most 1000, denied variables first
-	// running processes of those workloads and users; at most 1000, those with outdated secrets first
+	// running processes of the pipeline's workloads and users; at most 1000, outdated processes first
 	Consumers     []*CheckPipelineResponse_Consumer `protobuf:"bytes,3,rep,name=consumers,proto3" json:"consumers,omitempty"`
 	Omitted       uint32                            `protobuf:"varint,4,opt,name=omitted,proto3" json:"omitted,omitempty"` // number of variables and consumers omitted
 	Warnings      []string                          `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Runs          []*CheckPipelineResponse_Run      `protobuf:"bytes,6,rep,name=runs,proto3" json:"runs,omitempty"`       // the 10 most recent runs of the last 7 days that are still in the audit log
-	Denials       []*CheckPipelineResponse_Run      `protobuf:"bytes,7,rep,name=denials,proto3" json:"denials,omitempty"` // the 10 most recent distinct denials of the same period
+	Denials       []*CheckPipelineResponse_Run      `protobuf:"bytes,7,rep,name=denials,proto3" json:"denials,omitempty"` // the 10 most recent distinct denials of the last 7 days
 	Ready         bool                              `protobuf:"varint,8,opt,name=ready,proto3" json:"ready,omitempty"`    // true if some user or workload may run the pipeline, and no variable is denied
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -445,8 +444,8 @@ type CheckPipelineResponse_Variable struct {
 	//   - "rotating": its secret is being rotated.
 	Verdict string `protobuf:"bytes,5,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	Why     string `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"` // human-readable explanation
-	// When the encrypted variable expires. If the secret is being rotated, this is the latest time
-	// at which its old value expires. 0 means unknown.
+	// When the encrypted variable expires or, for a secret that is being rotated, the latest time
+	// at which the old value expires. 0 means unknown.
 	UntilUnix     int64 `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -631,8 +630,8 @@ type CheckPipelineResponse_Run struct {
 	// The remaining fields are set for denials only.
 	Asked string `protobuf:"bytes,4,opt,name=asked,proto3" json:"asked,omitempty"`
 	Why   string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
-	// what to add to the pipeline to allow the request: a reference, an encrypted variable's name,
-	// or user/NAME
+	// what the pipeline lacks to allow the request: a reference, an encrypted variable name, or
+	// user/NAME
 	Missing       string `protobuf:"bytes,6,opt,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1010,8 +1010,8 @@ type PutRequest struct {
 	JsonFields []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
 	AllowEmpty bool     `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"` // allow a version without fields
 	// A key that makes retries idempotent for clients that cannot reuse a request ID. It requires
-	// `cas` to be set. Put checks whether this caller created version cas + 1 in the last five
-	// minutes with an identical request, including retry_key. If so, it returns that version.
+	// `cas` to be set. If the same caller repeats an identical request within five minutes, Put
+	// returns the version that the first request created (cas + 1).
 	RetryKey      string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1120,7 +1120,8 @@ type UpdateRequest struct {
 	Cas         *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                                                                       // check-and-set condition; see PutRequest.cas
 	FromVersion uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`                                          // version to start from; 0 means the current version
 	JsonFields  []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                              // which of the fields in `set` hold JSON; see PutRequest
-	// tolerate nonexistent fields in `unset`, a request without changes, and a result without fields
+	// if true, allow unknown fields in `unset`, an update that changes nothing, and a result with no
+	// fields
 	Lenient       bool   `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`
 	RetryKey      string `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"` // see PutRequest.retry_key
 	unknownFields protoimpl.UnknownFields
@@ -1230,8 +1231,8 @@ func (x *UpdateRequest) GetRetryKey() string {
 type FieldsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Refs  []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"` // 1 to 8 secret versions; each requires the "versions" permission
-	// also compare the values; requires the "reveal" permission instead, because equality can confirm
-	// a guess
+	// if true, also compare the values; requires the "reveal" permission, because a match can confirm
+	// a guessed value
 	Compare       bool `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1575,8 +1576,8 @@ type InjectRequest struct {
 	// values valid during that time. If this field is set, references must not name a specific
 	// version. 0 means unknown.
 	LifetimeSeconds uint32 `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
-	// True if the caller will report the versions that it uses, with WatchService.RegisterConsumer. A
-	// rotation's status then lists the caller only as a consumer, and not also in `recipients`.
+	// True if the caller will report the secret versions that it uses, through
+	// WatchService.RegisterConsumer. The caller is then not listed in Rotation.recipients.
 	Consumer bool `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// fetch all permitted fields of one secret; cannot be combined with `refs`, `encrypted` or
 	// `pipeline`
@@ -1675,7 +1676,7 @@ type InjectResponse struct {
 	state     protoimpl.MessageState  `protogen:"open.v1"`
 	Values    []*InjectResponse_Value `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
 	ClusterId string                  `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Principal string                  `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"` // the caller's name, which is needed to rebuild the HPKE info for decryption
+	Principal string                  `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"` // the caller; part of the associated data
 	// Secret rotations keep the values valid at least until this time. It is set only if the request
 	// has lifetime_seconds.
 	UntilUnix int64 `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
@@ -1686,8 +1687,10 @@ type InjectResponse struct {
 	Missing        []string `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // encrypted variables that the pipeline expects but the request did not supply
 	OfflineSeconds uint32   `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may cache the values; 0: no caching
 	// messages about fields that were skipped when a wildcard reference (#*) was expanded
-	Warnings      []string              `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Whole         *InjectResponse_Whole `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
+	Warnings []string              `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Whole    *InjectResponse_Whole `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
+	// the key that decrypts the values; encrypted to execution_key with HPKE (RFC 9180)
+	ResponseKey   []byte `protobuf:"bytes,22,opt,name=response_key,json=responseKey,proto3" json:"response_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1792,6 +1795,207 @@ func (x *InjectResponse) GetWhole() *InjectResponse_Whole {
 	return nil
 }
 
+func (x *InjectResponse) GetResponseKey() []byte {
+	if x != nil {
+		return x.ResponseKey
+	}
+	return nil
+}
+
+type StartRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The job's credential, as for the login methods of AuthService.
+	//
+	// Types that are valid to be assigned to Login:
+	//
+	//	*StartRequest_Jwt
+	//	*StartRequest_SecretId
+	//	*StartRequest_Certificate
+	//	*StartRequest_Spiffe
+	Login  isStartRequest_Login `protobuf_oneof:"login"`
+	Inject *InjectRequest       `protobuf:"bytes,5,opt,name=inject,proto3" json:"inject,omitempty"`
+	// By default, a token is issued only if the job must make further calls, which is when its
+	// pipeline uses leases or upstream servers.
+	IssueToken            bool `protobuf:"varint,6,opt,name=issue_token,json=issueToken,proto3" json:"issue_token,omitempty"`                                        // always issue a token
+	IssueTokenIfSingleUse bool `protobuf:"varint,7,opt,name=issue_token_if_single_use,json=issueTokenIfSingleUse,proto3" json:"issue_token_if_single_use,omitempty"` // issue a token if this call uses up the login credential
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
+}
+
+func (x *StartRequest) Reset() {
+	*x = StartRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartRequest) ProtoMessage() {}
+
+func (x *StartRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
+func (*StartRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *StartRequest) GetLogin() isStartRequest_Login {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
+func (x *StartRequest) GetJwt() *LoginTokenRequest {
+	if x != nil {
+		if x, ok := x.Login.(*StartRequest_Jwt); ok {
+			return x.Jwt
+		}
+	}
+	return nil
+}
+
+func (x *StartRequest) GetSecretId() *LoginWorkloadRequest {
+	if x != nil {
+		if x, ok := x.Login.(*StartRequest_SecretId); ok {
+			return x.SecretId
+		}
+	}
+	return nil
+}
+
+func (x *StartRequest) GetCertificate() *LoginCertificateRequest {
+	if x != nil {
+		if x, ok := x.Login.(*StartRequest_Certificate); ok {
+			return x.Certificate
+		}
+	}
+	return nil
+}
+
+func (x *StartRequest) GetSpiffe() *LoginSPIFFERequest {
+	if x != nil {
+		if x, ok := x.Login.(*StartRequest_Spiffe); ok {
+			return x.Spiffe
+		}
+	}
+	return nil
+}
+
+func (x *StartRequest) GetInject() *InjectRequest {
+	if x != nil {
+		return x.Inject
+	}
+	return nil
+}
+
+func (x *StartRequest) GetIssueToken() bool {
+	if x != nil {
+		return x.IssueToken
+	}
+	return false
+}
+
+func (x *StartRequest) GetIssueTokenIfSingleUse() bool {
+	if x != nil {
+		return x.IssueTokenIfSingleUse
+	}
+	return false
+}
+
+type isStartRequest_Login interface {
+	isStartRequest_Login()
+}
+
+type StartRequest_Jwt struct {
+	Jwt *LoginTokenRequest `protobuf:"bytes,1,opt,name=jwt,proto3,oneof"`
+}
+
+type StartRequest_SecretId struct {
+	SecretId *LoginWorkloadRequest `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3,oneof"`
+}
+
+type StartRequest_Certificate struct {
+	Certificate *LoginCertificateRequest `protobuf:"bytes,3,opt,name=certificate,proto3,oneof"`
+}
+
+type StartRequest_Spiffe struct {
+	Spiffe *LoginSPIFFERequest `protobuf:"bytes,4,opt,name=spiffe,proto3,oneof"`
+}
+
+func (*StartRequest_Jwt) isStartRequest_Login() {}
+
+func (*StartRequest_SecretId) isStartRequest_Login() {}
+
+func (*StartRequest_Certificate) isStartRequest_Login() {}
+
+func (*StartRequest_Spiffe) isStartRequest_Login() {}
+
+type StartResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Inject        *InjectResponse        `protobuf:"bytes,1,opt,name=inject,proto3" json:"inject,omitempty"`
+	Login         *LoginResponse         `protobuf:"bytes,2,opt,name=login,proto3" json:"login,omitempty"` // absent if no token was issued
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartResponse) Reset() {
+	*x = StartResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartResponse) ProtoMessage() {}
+
+func (x *StartResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
+func (*StartResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *StartResponse) GetInject() *InjectResponse {
+	if x != nil {
+		return x.Inject
+	}
+	return nil
+}
+
+func (x *StartResponse) GetLogin() *LoginResponse {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
 type ListInjectableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	After         string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: the `next` field of the previous response
@@ -1802,7 +2006,7 @@ type ListInjectableRequest struct {
 
 func (x *ListInjectableRequest) Reset() {
 	*x = ListInjectableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +2018,7 @@ func (x *ListInjectableRequest) String() string {
 func (*ListInjectableRequest) ProtoMessage() {}
 
 func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +2031,7 @@ func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
 func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListInjectableRequest) GetAfter() string {
@@ -1854,7 +2058,7 @@ type ListInjectableResponse struct {
 
 func (x *ListInjectableResponse) Reset() {
 	*x = ListInjectableResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +2070,7 @@ func (x *ListInjectableResponse) String() string {
 func (*ListInjectableResponse) ProtoMessage() {}
 
 func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +2083,7 @@ func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
@@ -1909,7 +2113,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +2125,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +2138,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -1982,7 +2186,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2198,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2211,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -2035,7 +2239,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2251,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2264,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -2095,7 +2299,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2311,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2324,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2158,7 +2362,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2170,7 +2374,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2183,7 +2387,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -2224,7 +2428,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2440,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2453,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -2274,7 +2478,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2286,7 +2490,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2299,7 +2503,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
@@ -2314,7 +2518,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2530,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2543,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -2378,7 +2582,7 @@ type PutMetadataRequest struct {
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2390,7 +2594,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2403,7 +2607,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -2463,7 +2667,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2679,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2692,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 type ChangeVersionsResponse struct {
@@ -2500,7 +2704,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2512,7 +2716,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2525,7 +2729,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -2544,7 +2748,7 @@ type GetIdentityRequest struct {
 
 func (x *GetIdentityRequest) Reset() {
 	*x = GetIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2760,7 @@ func (x *GetIdentityRequest) String() string {
 func (*GetIdentityRequest) ProtoMessage() {}
 
 func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2773,7 @@ func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetIdentityRequest) GetPrincipal() string {
@@ -2594,7 +2798,7 @@ type GetIdentityResponse struct {
 
 func (x *GetIdentityResponse) Reset() {
 	*x = GetIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2810,7 @@ func (x *GetIdentityResponse) String() string {
 func (*GetIdentityResponse) ProtoMessage() {}
 
 func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2823,7 @@ func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetIdentityResponse) GetIdentity() *Identity {
@@ -2683,7 +2887,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2899,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2912,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -2743,7 +2947,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2755,7 +2959,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2768,7 +2972,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListGrantsRequest) GetUser() string {
@@ -2799,7 +3003,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +3015,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +3028,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Grant) GetName() string {
@@ -2865,7 +3069,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3081,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3094,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -2917,7 +3121,7 @@ type RevokeGrantRequest struct {
 
 func (x *RevokeGrantRequest) Reset() {
 	*x = RevokeGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3133,7 @@ func (x *RevokeGrantRequest) String() string {
 func (*RevokeGrantRequest) ProtoMessage() {}
 
 func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3146,7 @@ func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantRequest.ProtoReflect.Descriptor instead.
 func (*RevokeGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RevokeGrantRequest) GetUser() string {
@@ -2967,7 +3171,7 @@ type RevokeGrantResponse struct {
 
 func (x *RevokeGrantResponse) Reset() {
 	*x = RevokeGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3183,7 @@ func (x *RevokeGrantResponse) String() string {
 func (*RevokeGrantResponse) ProtoMessage() {}
 
 func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3196,7 @@ func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantResponse.ProtoReflect.Descriptor instead.
 func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 type CreateUserRequest struct {
@@ -3006,7 +3210,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3018,7 +3222,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3031,7 +3235,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -3068,7 +3272,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3284,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3297,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3143,7 +3347,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3359,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3372,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -3209,7 +3413,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3425,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3438,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -3254,7 +3458,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3470,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3483,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -3306,7 +3510,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3318,7 +3522,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3331,7 +3535,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -3358,7 +3562,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3574,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3587,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -3409,7 +3613,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3625,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3638,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -3454,7 +3658,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3670,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3683,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -3499,7 +3703,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3511,7 +3715,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3524,7 +3728,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
@@ -3550,7 +3754,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3766,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3779,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -3596,7 +3800,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3812,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3825,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -3655,7 +3859,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3871,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3884,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -3708,7 +3912,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3720,7 +3924,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3733,7 +3937,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -3767,7 +3971,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3983,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3996,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -3818,7 +4022,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4034,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4047,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -3861,7 +4065,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +4077,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +4090,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 type PutPolicyRequest struct {
@@ -3899,7 +4103,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3911,7 +4115,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3924,7 +4128,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -3954,7 +4158,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3966,7 +4170,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3979,7 +4183,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Policy) GetName() string {
@@ -4027,7 +4231,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4243,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4256,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -4072,7 +4276,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4084,7 +4288,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4097,7 +4301,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -4123,7 +4327,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4135,7 +4339,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4148,7 +4352,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -4167,7 +4371,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +4383,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +4396,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -4210,7 +4414,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4222,7 +4426,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4235,7 +4439,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 type ExplainRequest struct {
@@ -4252,7 +4456,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4468,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4481,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -4317,7 +4521,7 @@ type GetPermissionsRequest struct {
 
 func (x *GetPermissionsRequest) Reset() {
 	*x = GetPermissionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4329,7 +4533,7 @@ func (x *GetPermissionsRequest) String() string {
 func (*GetPermissionsRequest) ProtoMessage() {}
 
 func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4342,7 +4546,7 @@ func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *GetPermissionsRequest) GetResources() []string {
@@ -4361,7 +4565,7 @@ type GetPermissionsResponse struct {
 
 func (x *GetPermissionsResponse) Reset() {
 	*x = GetPermissionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4577,7 @@ func (x *GetPermissionsResponse) String() string {
 func (*GetPermissionsResponse) ProtoMessage() {}
 
 func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4590,7 @@ func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
@@ -4402,8 +4606,7 @@ type ExplainResponse struct {
 	Policies []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
 	Errors   []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
 	Missing  []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
-	// Set if the request names a whole secret but only parts of it are allowed. It lists the
-	// references to those parts.
+	// If only parts of the requested secret may be accessed, the references to those parts.
 	Only          []string `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4411,7 +4614,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4423,7 +4626,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4436,7 +4639,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -4499,7 +4702,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4511,7 +4714,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4524,7 +4727,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -4641,8 +4844,8 @@ func (x *AuditRecord) GetLeafHash() []byte {
 
 type TailRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sequence number of the first record to return. If it is 0 and `last` or `follow` is set, the
-	// stream starts with the most recent records instead, and `last` says how many.
+	// Sequence number of the first record to return. If `from` is 0 and `last` or `follow` is set,
+	// the stream starts with the newest records instead, and `last` says how many.
 	From          uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
 	Last          uint32 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	Follow        bool   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
@@ -4652,7 +4855,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4664,7 +4867,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4677,7 +4880,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -4724,7 +4927,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4736,7 +4939,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4749,7 +4952,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -4850,7 +5053,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4862,7 +5065,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4875,7 +5078,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -4920,8 +5123,8 @@ func (x *SearchResponse) GetReachedUnixMs() int64 {
 	return 0
 }
 
-// AuditGap is set if a query covers old records that the nodes have deleted and only the archive
-// still has. The response may then be incomplete.
+// AuditGap means that a response may be incomplete, because the query covers old records that now
+// exist only in the audit archive.
 type AuditGap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FirstSequence uint64                 `protobuf:"varint,1,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"` // the oldest record that the nodes retain
@@ -4932,7 +5135,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4944,7 +5147,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4957,7 +5160,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -4992,7 +5195,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +5207,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +5220,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -5093,7 +5296,7 @@ func (x *WhoRequest) GetContinuation() []byte {
 type WhoResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Releases      []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // value of `before` for the next page; 0 on the last page. Other pages may be empty
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // value of `before` for the next page; 0 on the last page. Any page may be empty
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
 	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5102,7 +5305,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5114,7 +5317,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5127,7 +5330,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -5181,7 +5384,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5193,7 +5396,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5206,7 +5409,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -5309,7 +5512,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5524,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5537,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -5398,7 +5601,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5410,7 +5613,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5423,7 +5626,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -5478,7 +5681,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5490,7 +5693,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5503,7 +5706,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -5551,7 +5754,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5563,7 +5766,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5576,7 +5779,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -5602,7 +5805,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5817,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5830,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -5646,7 +5849,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5658,7 +5861,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5671,7 +5874,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -5693,7 +5896,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5705,7 +5908,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5718,7 +5921,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -5757,7 +5960,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5769,7 +5972,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5782,7 +5985,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 type CheckpointResponse struct {
@@ -5796,7 +5999,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5808,7 +6011,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5821,7 +6024,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -5859,7 +6062,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +6074,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +6087,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -5944,7 +6147,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5956,7 +6159,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5969,7 +6172,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -6029,7 +6232,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6041,7 +6244,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6054,7 +6257,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 type StatusResponse struct {
@@ -6087,7 +6290,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6099,7 +6302,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6112,7 +6315,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -6270,7 +6473,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6485,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6295,7 +6498,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 type MembersResponse struct {
@@ -6308,7 +6511,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6320,7 +6523,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6333,7 +6536,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -6374,7 +6577,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6589,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6602,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Member) GetId() string {
@@ -6516,7 +6719,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6528,7 +6731,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6541,7 +6744,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -6560,7 +6763,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6572,7 +6775,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6585,7 +6788,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -6605,7 +6808,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6617,7 +6820,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6630,7 +6833,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -6665,7 +6868,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6677,7 +6880,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6690,7 +6893,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -6749,7 +6952,7 @@ func (x *AttestResponse) GetVerifier() string {
 	return ""
 }
 
-// if node is empty, the most up-to-date voter becomes the leader
+// if `node` is empty, the most up-to-date voter becomes the leader
 type TransferLeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -6759,7 +6962,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6771,7 +6974,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6784,7 +6987,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -6804,7 +7007,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6816,7 +7019,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6829,7 +7032,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -6855,7 +7058,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6867,7 +7070,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6880,7 +7083,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -6900,7 +7103,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6912,7 +7115,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6925,7 +7128,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -6950,7 +7153,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6962,7 +7165,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6975,7 +7178,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 type MembershipSettings struct {
@@ -6989,7 +7192,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7001,7 +7204,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7014,7 +7217,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MembershipSettings) GetStabilizeMs() int64 {
@@ -7048,7 +7251,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7263,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7276,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *SetMembershipRequest) GetStabilizeMs() int64 {
@@ -7099,7 +7302,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7111,7 +7314,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7124,7 +7327,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -7145,7 +7348,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7157,7 +7360,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7170,7 +7373,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -7198,8 +7401,8 @@ type ApproveAccessRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	CodeHash []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // hash of the enrollment code; the code itself is never sent
 	Share    string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// If set, the approved code is a one-time link for this existing user, instead of an enrollment
-	// code. The user must be the only SecurityEngineer.
+	// Name of an existing user, who must be the only SecurityEngineer. If set, the key holders
+	// approve a one-time link for that user instead of an enrollment code.
 	LinkFor       string `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7207,7 +7410,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7219,7 +7422,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7232,7 +7435,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -7268,7 +7471,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7280,7 +7483,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7293,7 +7496,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -7332,7 +7535,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7344,7 +7547,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7357,7 +7560,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 type SealResponse struct {
@@ -7368,7 +7571,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7380,7 +7583,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7393,7 +7596,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 type JoinTokenRequest struct {
@@ -7408,7 +7611,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7420,7 +7623,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7433,7 +7636,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -7474,7 +7677,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7486,7 +7689,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7499,7 +7702,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -7526,7 +7729,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7538,7 +7741,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7551,7 +7754,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -7578,7 +7781,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7590,7 +7793,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7603,7 +7806,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -7629,7 +7832,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7641,7 +7844,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7654,7 +7857,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -7672,7 +7875,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7684,7 +7887,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7697,7 +7900,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
 }
 
 type FieldsRequest_Ref struct {
@@ -7711,7 +7914,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7723,7 +7926,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7763,9 +7966,9 @@ func (x *FieldsRequest_Ref) GetVersion() uint32 {
 type FieldsResponse_Field struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// One number for each requested version, in request order. It is 0 if that version lacks the
-	// field. If `compare` is set, versions with equal values get the same number, starting at 1.
-	// Otherwise every version that has the field gets 1.
+	// One group number per requested version, in request order. 0 means that the version lacks this
+	// field. With FieldsRequest.compare, versions with equal values share a number, starting at 1.
+	// Without it, all other entries are 1.
 	Groups        []uint32 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7773,7 +7976,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7785,7 +7988,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7827,7 +8030,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7839,7 +8042,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7893,7 +8096,7 @@ type InjectRequest_EncryptedVariable struct {
 
 func (x *InjectRequest_EncryptedVariable) Reset() {
 	*x = InjectRequest_EncryptedVariable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7905,7 +8108,7 @@ func (x *InjectRequest_EncryptedVariable) String() string {
 func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
 func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7949,7 +8152,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7961,7 +8164,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8008,8 +8211,8 @@ func (x *InjectRequest_Whole) GetDescribe() bool {
 type InjectResponse_Value struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// The value, encrypted to execution_key with HPKE base mode: the encapsulated key, followed by
-	// the ciphertext. The HPKE info contains the cluster, principal, reference and version.
+	// the value, encrypted with AES-256-GCM under response_key (nonce, ciphertext, tag); the
+	// associated data holds the cluster, principal, reference and version
 	Sealed        []byte `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	AuditSequence uint64 `protobuf:"varint,3,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8018,7 +8221,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8030,7 +8233,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8070,14 +8273,13 @@ func (x *InjectResponse_Value) GetAuditSequence() uint64 {
 type InjectResponse_Variable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Where the value comes from: the reference that the pipeline declares or, for an encrypted
-	// variable, sha256:<hex digest of the ciphertext>. It is part of the HPKE info. If it refers to
-	// a lease, this message has no value, and the caller gets the credential from
-	// LeaseService.Issue.
+	// Where the value comes from: the reference that the pipeline declares, or sha256:<hex digest>
+	// of an encrypted variable. This string is part of the associated data of `sealed`. For a lease
+	// reference, call LeaseService.Issue to get the value.
 	Source  string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
 	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// The value, encrypted like Value.sealed. The HPKE info contains the cluster, principal,
-	// pipeline, variable and source.
+	// encrypted like Value.sealed; the associated data holds the cluster, principal, pipeline,
+	// variable and source
 	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	AuditSequence uint64 `protobuf:"varint,5,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8086,7 +8288,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[134]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8098,7 +8300,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[134]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8165,7 +8367,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8177,7 +8379,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8253,7 +8455,7 @@ type ListInjectableResponse_Secret struct {
 
 func (x *ListInjectableResponse_Secret) Reset() {
 	*x = ListInjectableResponse_Secret{}
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8265,7 +8467,7 @@ func (x *ListInjectableResponse_Secret) String() string {
 func (*ListInjectableResponse_Secret) ProtoMessage() {}
 
 func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8278,7 +8480,7 @@ func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
 }
 
 func (x *ListInjectableResponse_Secret) GetVault() string {
@@ -8313,7 +8515,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[138]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8325,7 +8527,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[138]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8338,7 +8540,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -8375,7 +8577,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8387,7 +8589,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8400,7 +8602,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -8449,7 +8651,7 @@ type GetIdentityResponse_Credential struct {
 
 func (x *GetIdentityResponse_Credential) Reset() {
 	*x = GetIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8461,7 +8663,7 @@ func (x *GetIdentityResponse_Credential) String() string {
 func (*GetIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8474,7 +8676,7 @@ func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41, 0}
 }
 
 func (x *GetIdentityResponse_Credential) GetKind() string {
@@ -8510,7 +8712,7 @@ type GetIdentityResponse_Consumer struct {
 
 func (x *GetIdentityResponse_Consumer) Reset() {
 	*x = GetIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8522,7 +8724,7 @@ func (x *GetIdentityResponse_Consumer) String() string {
 func (*GetIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8535,7 +8737,7 @@ func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41, 1}
 }
 
 func (x *GetIdentityResponse_Consumer) GetId() string {
@@ -8578,7 +8780,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8590,7 +8792,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8603,7 +8805,7 @@ func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57, 0}
 }
 
 func (x *ListRolesResponse_Binding) GetRole() string {
@@ -8636,13 +8838,13 @@ func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
 
 type GetPermissionsResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Names of the actions that the caller may perform. For a secret, the possible names are
-	// "inject", "reveal", "versions", "put", "delete", "undelete" and "destroy". For a vault, they
-	// are "list" and "inject". There, "inject" means that the caller's pipeline gives access to a
-	// secret in the vault.
+	// Names of the actions that the caller may perform.
+	//   - For a secret: "inject", "reveal", "versions", "put", "delete", "undelete" and "destroy".
+	//   - For a vault: "list", and "inject" if the caller's pipeline gives access to one of its
+	//     secrets.
 	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
-	// Set only for a vault whose `actions` list is empty. It is true if a policy allows the
-	// "inject" or "versions" action on at least one secret in the vault.
+	// True if the caller has no permissions on this vault itself, but a policy allows the "inject"
+	// or "versions" action on at least one of its secrets.
 	SomeSecret    bool `protobuf:"varint,2,opt,name=some_secret,json=someSecret,proto3" json:"some_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8650,7 +8852,7 @@ type GetPermissionsResponse_Item struct {
 
 func (x *GetPermissionsResponse_Item) Reset() {
 	*x = GetPermissionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8662,7 +8864,7 @@ func (x *GetPermissionsResponse_Item) String() string {
 func (*GetPermissionsResponse_Item) ProtoMessage() {}
 
 func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8675,7 +8877,7 @@ func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74, 0}
 }
 
 func (x *GetPermissionsResponse_Item) GetActions() []string {
@@ -8875,7 +9077,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1a\n" +
-	"\bdescribe\x18\x04 \x01(\bR\bdescribe\"\xef\a\n" +
+	"\bdescribe\x18\x04 \x01(\bR\bdescribe\"\x92\b\n" +
 	"\x0eInjectResponse\x125\n" +
 	"\x06values\x18\x01 \x03(\v2\x1d.hizo.v1.InjectResponse.ValueR\x06values\x12\x1d\n" +
 	"\n" +
@@ -8889,7 +9091,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\amissing\x18\x06 \x03(\tR\amissing\x12'\n" +
 	"\x0foffline_seconds\x18\a \x01(\rR\x0eofflineSeconds\x12\x1a\n" +
 	"\bwarnings\x18\x14 \x03(\tR\bwarnings\x123\n" +
-	"\x05whole\x18\x15 \x01(\v2\x1d.hizo.v1.InjectResponse.WholeR\x05whole\x1a`\n" +
+	"\x05whole\x18\x15 \x01(\v2\x1d.hizo.v1.InjectResponse.WholeR\x05whole\x12!\n" +
+	"\fresponse_key\x18\x16 \x01(\fR\vresponseKey\x1a`\n" +
 	"\x05Value\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12%\n" +
@@ -8911,7 +9114,20 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bmetadata\x18\a \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a9\n" +
 	"\vSealedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"C\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x8d\x03\n" +
+	"\fStartRequest\x12.\n" +
+	"\x03jwt\x18\x01 \x01(\v2\x1a.hizo.v1.LoginTokenRequestH\x00R\x03jwt\x12<\n" +
+	"\tsecret_id\x18\x02 \x01(\v2\x1d.hizo.v1.LoginWorkloadRequestH\x00R\bsecretId\x12D\n" +
+	"\vcertificate\x18\x03 \x01(\v2 .hizo.v1.LoginCertificateRequestH\x00R\vcertificate\x125\n" +
+	"\x06spiffe\x18\x04 \x01(\v2\x1b.hizo.v1.LoginSPIFFERequestH\x00R\x06spiffe\x12.\n" +
+	"\x06inject\x18\x05 \x01(\v2\x16.hizo.v1.InjectRequestR\x06inject\x12\x1f\n" +
+	"\vissue_token\x18\x06 \x01(\bR\n" +
+	"issueToken\x128\n" +
+	"\x19issue_token_if_single_use\x18\a \x01(\bR\x15issueTokenIfSingleUseB\a\n" +
+	"\x05login\"n\n" +
+	"\rStartResponse\x12/\n" +
+	"\x06inject\x18\x01 \x01(\v2\x17.hizo.v1.InjectResponseR\x06inject\x12,\n" +
+	"\x05login\x18\x02 \x01(\v2\x16.hizo.v1.LoginResponseR\x05login\"C\n" +
 	"\x15ListInjectableRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"\xbc\x01\n" +
@@ -9419,13 +9635,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
-	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\x85\a\n" +
+	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xbd\a\n" +
 	"\rSecretService\x120\n" +
 	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x126\n" +
 	"\x06Update\x12\x16.hizo.v1.UpdateRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
 	"\x06Fields\x12\x16.hizo.v1.FieldsRequest\x1a\x17.hizo.v1.FieldsResponse\"\x03\x90\x02\x01\x12>\n" +
 	"\x06Reveal\x12\x16.hizo.v1.RevealRequest\x1a\x17.hizo.v1.RevealResponse\"\x03\x90\x02\x01\x12>\n" +
-	"\x06Inject\x12\x16.hizo.v1.InjectRequest\x1a\x17.hizo.v1.InjectResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\x06Inject\x12\x16.hizo.v1.InjectRequest\x1a\x17.hizo.v1.InjectResponse\"\x03\x90\x02\x01\x126\n" +
+	"\x05Start\x12\x15.hizo.v1.StartRequest\x1a\x16.hizo.v1.StartResponse\x12V\n" +
 	"\x0eListInjectable\x12\x1e.hizo.v1.ListInjectableRequest\x1a\x1f.hizo.v1.ListInjectableResponse\"\x03\x90\x02\x01\x12F\n" +
 	"\x04List\x12\x1b.hizo.v1.ListSecretsRequest\x1a\x1c.hizo.v1.ListSecretsResponse\"\x03\x90\x02\x01\x12D\n" +
 	"\bVersions\x12\x18.hizo.v1.VersionsRequest\x1a\x19.hizo.v1.VersionsResponse\"\x03\x90\x02\x01\x12I\n" +
@@ -9503,7 +9720,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 147)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 149)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -9530,325 +9747,336 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*RevealResponse)(nil),                  // 22: hizo.v1.RevealResponse
 	(*InjectRequest)(nil),                   // 23: hizo.v1.InjectRequest
 	(*InjectResponse)(nil),                  // 24: hizo.v1.InjectResponse
-	(*ListInjectableRequest)(nil),           // 25: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),          // 26: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),              // 27: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 28: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 29: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 30: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 31: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 32: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 33: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 34: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 35: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 36: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 37: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),              // 38: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),             // 39: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),             // 40: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 41: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 42: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 43: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),              // 44: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),             // 45: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),               // 46: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 47: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 48: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 49: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 50: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 51: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 52: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),                    // 53: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 54: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 55: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 56: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 57: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 58: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 59: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 60: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 61: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 62: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 63: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 64: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 65: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 66: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 67: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 68: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 69: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 70: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),           // 71: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),          // 72: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                 // 73: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 74: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 75: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 76: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 77: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 78: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 79: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 80: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 81: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 82: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 83: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 84: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 85: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 86: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 87: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 88: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 89: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 90: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 91: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 92: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 93: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 94: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 95: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 96: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 97: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 98: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 99: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 100: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 101: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 102: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 103: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 104: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 105: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 106: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 107: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 108: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 109: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 110: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 111: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 112: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 113: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 114: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 115: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 116: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 117: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 118: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 119: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 120: hizo.v1.RemoveResponse
-	nil,                                     // 121: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 122: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 123: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 124: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 125: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 126: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 127: hizo.v1.FieldsResponse.Field
-	nil,                                     // 128: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 129: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 130: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_EncryptedVariable)(nil), // 131: hizo.v1.InjectRequest.EncryptedVariable
-	(*InjectRequest_Whole)(nil),             // 132: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 133: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 134: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 135: hizo.v1.InjectResponse.Whole
-	nil,                                     // 136: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),   // 137: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),        // 138: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 139: hizo.v1.VersionsResponse.Item
-	nil,                                     // 140: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 141: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil),  // 142: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),    // 143: hizo.v1.GetIdentityResponse.Consumer
-	(*ListRolesResponse_Binding)(nil),       // 144: hizo.v1.ListRolesResponse.Binding
-	(*GetPermissionsResponse_Item)(nil),     // 145: hizo.v1.GetPermissionsResponse.Item
-	nil,                                     // 146: hizo.v1.AuditRecord.ClaimsEntry
-	(*WhoCanRequest)(nil),                   // 147: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 148: hizo.v1.WhoCanResponse
+	(*StartRequest)(nil),                    // 25: hizo.v1.StartRequest
+	(*StartResponse)(nil),                   // 26: hizo.v1.StartResponse
+	(*ListInjectableRequest)(nil),           // 27: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 28: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 29: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 30: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 31: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 32: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 33: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 34: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 35: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 36: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 37: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 38: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 39: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 40: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 41: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 42: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 43: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 44: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 45: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 46: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 47: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 48: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 49: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 50: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 51: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 52: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 53: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 54: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),                    // 55: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 56: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 57: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 58: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 59: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 60: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 61: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 62: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 63: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 64: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 65: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 66: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 67: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 68: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 69: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 70: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 71: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 72: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 73: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 74: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 75: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 76: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 77: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 78: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 79: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 80: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 81: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 82: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 83: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 84: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 85: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 86: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 87: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 88: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 89: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 90: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 91: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 92: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 93: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 94: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 95: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 96: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 97: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 98: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 99: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 100: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 101: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 102: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 103: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 104: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 105: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 106: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 107: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 108: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 109: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 110: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 111: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 112: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 113: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 114: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 115: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 116: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 117: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 118: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 119: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 120: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 121: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 122: hizo.v1.RemoveResponse
+	nil,                                     // 123: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 124: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 125: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 126: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 127: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 128: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 129: hizo.v1.FieldsResponse.Field
+	nil,                                     // 130: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 131: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 132: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 133: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 134: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 135: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 136: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 137: hizo.v1.InjectResponse.Whole
+	nil,                                     // 138: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 139: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 140: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 141: hizo.v1.VersionsResponse.Item
+	nil,                                     // 142: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 143: hizo.v1.PutMetadataRequest.CustomEntry
+	(*GetIdentityResponse_Credential)(nil),  // 144: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 145: hizo.v1.GetIdentityResponse.Consumer
+	(*ListRolesResponse_Binding)(nil),       // 146: hizo.v1.ListRolesResponse.Binding
+	(*GetPermissionsResponse_Item)(nil),     // 147: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 148: hizo.v1.AuditRecord.ClaimsEntry
+	(*WhoCanRequest)(nil),                   // 149: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 150: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	121, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	123, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	122, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	123, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	124, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	125, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	126, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	127, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	128, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	129, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	34,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	130, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	131, // 12: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
-	132, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	133, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	134, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	135, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	137, // 17: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
-	138, // 18: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	139, // 19: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	34,  // 20: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	140, // 21: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	141, // 22: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	48,  // 23: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
-	142, // 24: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
-	143, // 25: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
-	42,  // 26: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	48,  // 27: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	144, // 28: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	64,  // 29: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	145, // 30: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
-	146, // 31: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	74,  // 32: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	78,  // 33: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	81,  // 34: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	78,  // 35: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	84,  // 36: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	78,  // 37: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	81,  // 38: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	74,  // 39: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	97,  // 40: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	136, // 41: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	30,  // 42: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	34,  // 43: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 44: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 45: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 46: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 47: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 48: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 49: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
-	7,   // 50: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 51: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 52: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 53: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 54: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 55: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 56: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 57: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 58: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 59: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 60: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	27,  // 61: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	29,  // 62: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	31,  // 63: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	31,  // 64: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	31,  // 65: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	32,  // 66: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	35,  // 67: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	46,  // 68: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	49,  // 69: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	51,  // 70: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	47,  // 71: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	52,  // 72: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	52,  // 73: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	54,  // 74: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	56,  // 75: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	49,  // 76: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	51,  // 77: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	57,  // 78: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	59,  // 79: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	61,  // 80: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	41,  // 81: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	44,  // 82: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	38,  // 83: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	40,  // 84: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	63,  // 85: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	65,  // 86: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	67,  // 87: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	68,  // 88: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	70,  // 89: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	147, // 90: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	71,  // 91: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	75,  // 92: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	76,  // 93: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	79,  // 94: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	82,  // 95: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	85,  // 96: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	87,  // 97: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	89,  // 98: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	91,  // 99: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	93,  // 100: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	95,  // 101: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	109, // 102: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	111, // 103: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	113, // 104: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	115, // 105: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	100, // 106: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	117, // 107: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	118, // 108: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	119, // 109: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	98,  // 110: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	99,  // 111: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	102, // 112: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	104, // 113: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	106, // 114: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	108, // 115: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 116: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 117: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 118: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 119: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 120: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 121: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 122: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 123: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 124: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 125: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 126: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 127: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 128: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 129: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 130: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 131: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 132: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	28,  // 133: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	30,  // 134: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	37,  // 135: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	37,  // 136: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	37,  // 137: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	33,  // 138: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	36,  // 139: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	48,  // 140: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	50,  // 141: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	48,  // 142: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	48,  // 143: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	53,  // 144: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	53,  // 145: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	55,  // 146: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	48,  // 147: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	50,  // 148: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	48,  // 149: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	58,  // 150: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	60,  // 151: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	62,  // 152: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	43,  // 153: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	45,  // 154: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	39,  // 155: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	48,  // 156: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	64,  // 157: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	66,  // 158: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	64,  // 159: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	69,  // 160: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	73,  // 161: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	148, // 162: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	72,  // 163: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	74,  // 164: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	77,  // 165: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	80,  // 166: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	83,  // 167: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	86,  // 168: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	88,  // 169: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	90,  // 170: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	92,  // 171: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	94,  // 172: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	96,  // 173: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	110, // 174: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	112, // 175: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	114, // 176: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	116, // 177: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	101, // 178: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	97,  // 179: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	97,  // 180: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	120, // 181: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	97,  // 182: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	97,  // 183: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	103, // 184: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	105, // 185: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	107, // 186: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	107, // 187: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	116, // [116:188] is the sub-list for method output_type
-	44,  // [44:116] is the sub-list for method input_type
-	44,  // [44:44] is the sub-list for extension type_name
-	44,  // [44:44] is the sub-list for extension extendee
-	0,   // [0:44] is the sub-list for field type_name
+	124, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	125, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	126, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	127, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	128, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	129, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	130, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	131, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	36,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	132, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	133, // 12: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
+	134, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	135, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	136, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	137, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	3,   // 17: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
+	1,   // 18: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
+	2,   // 19: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
+	4,   // 20: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
+	23,  // 21: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
+	24,  // 22: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
+	6,   // 23: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
+	139, // 24: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	140, // 25: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	141, // 26: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	36,  // 27: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	142, // 28: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	143, // 29: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	50,  // 30: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
+	144, // 31: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
+	145, // 32: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
+	44,  // 33: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	50,  // 34: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	146, // 35: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	66,  // 36: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	147, // 37: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
+	148, // 38: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	76,  // 39: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	80,  // 40: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	83,  // 41: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	80,  // 42: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	86,  // 43: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	80,  // 44: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	83,  // 45: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	76,  // 46: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	99,  // 47: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	138, // 48: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	32,  // 49: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	36,  // 50: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 51: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 52: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 53: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 54: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 55: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 56: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
+	7,   // 57: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 58: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 59: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 60: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 61: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 62: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 63: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 64: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 65: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 66: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 67: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	27,  // 68: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	29,  // 69: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	31,  // 70: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	33,  // 71: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	33,  // 72: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	33,  // 73: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	34,  // 74: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	37,  // 75: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	48,  // 76: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	51,  // 77: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	53,  // 78: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	49,  // 79: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	54,  // 80: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	54,  // 81: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	56,  // 82: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	58,  // 83: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	51,  // 84: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	53,  // 85: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	59,  // 86: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	61,  // 87: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	63,  // 88: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	43,  // 89: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	46,  // 90: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	40,  // 91: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	42,  // 92: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	65,  // 93: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	67,  // 94: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	69,  // 95: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	70,  // 96: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	72,  // 97: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	149, // 98: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	73,  // 99: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	77,  // 100: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	78,  // 101: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	81,  // 102: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	84,  // 103: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	87,  // 104: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	89,  // 105: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	91,  // 106: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	93,  // 107: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	95,  // 108: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	97,  // 109: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	111, // 110: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	113, // 111: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	115, // 112: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	117, // 113: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	102, // 114: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	119, // 115: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	120, // 116: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	121, // 117: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	100, // 118: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	101, // 119: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	104, // 120: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	106, // 121: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	108, // 122: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	110, // 123: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 124: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 125: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 126: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 127: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 128: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 129: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 130: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 131: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 132: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 133: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 134: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 135: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 136: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 137: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 138: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 139: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 140: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	28,  // 141: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	30,  // 142: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	32,  // 143: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	39,  // 144: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	39,  // 145: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	39,  // 146: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 147: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	38,  // 148: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	50,  // 149: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	52,  // 150: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	50,  // 151: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	50,  // 152: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	55,  // 153: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	55,  // 154: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	57,  // 155: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	50,  // 156: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	52,  // 157: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	50,  // 158: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	60,  // 159: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	62,  // 160: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	64,  // 161: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	45,  // 162: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	47,  // 163: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	41,  // 164: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	50,  // 165: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	66,  // 166: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	68,  // 167: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	66,  // 168: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	71,  // 169: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	75,  // 170: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	150, // 171: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	74,  // 172: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	76,  // 173: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	79,  // 174: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	82,  // 175: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	85,  // 176: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	88,  // 177: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	90,  // 178: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	92,  // 179: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	94,  // 180: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	96,  // 181: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	98,  // 182: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	112, // 183: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	114, // 184: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	116, // 185: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	118, // 186: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	103, // 187: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	99,  // 188: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	99,  // 189: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	122, // 190: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	99,  // 191: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	99,  // 192: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	105, // 193: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	107, // 194: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	109, // 195: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	109, // 196: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	124, // [124:197] is the sub-list for method output_type
+	51,  // [51:124] is the sub-list for method input_type
+	51,  // [51:51] is the sub-list for extension type_name
+	51,  // [51:51] is the sub-list for extension extendee
+	0,   // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -9860,23 +10088,29 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[49].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[77].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[80].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[83].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[25].OneofWrappers = []any{
+		(*StartRequest_Jwt)(nil),
+		(*StartRequest_SecretId)(nil),
+		(*StartRequest_Certificate)(nil),
+		(*StartRequest_Spiffe)(nil),
+	}
+	file_hizov1_hizo_proto_msgTypes[43].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[51].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[56].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[67].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[79].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[82].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[85].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[108].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[98].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[110].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   147,
+			NumMessages:   149,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

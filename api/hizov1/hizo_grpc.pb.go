@@ -603,6 +603,7 @@ const (
 	SecretService_Fields_FullMethodName         = "/hizo.v1.SecretService/Fields"
 	SecretService_Reveal_FullMethodName         = "/hizo.v1.SecretService/Reveal"
 	SecretService_Inject_FullMethodName         = "/hizo.v1.SecretService/Inject"
+	SecretService_Start_FullMethodName          = "/hizo.v1.SecretService/Start"
 	SecretService_ListInjectable_FullMethodName = "/hizo.v1.SecretService/ListInjectable"
 	SecretService_List_FullMethodName           = "/hizo.v1.SecretService/List"
 	SecretService_Versions_FullMethodName       = "/hizo.v1.SecretService/Versions"
@@ -627,13 +628,17 @@ type SecretServiceClient interface {
 	Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error)
-	// Inject returns secret values for one run of a job, encrypted to a public key that the run has
-	// generated. A user, unlike a workload, can call it only while running a pipeline. One call can
-	// fetch individual secret fields, decrypt encrypted variables, and fetch all variables of the
-	// caller's pipeline.
+	// Inject returns secret values for one run of a job, encrypted to a public key that the job
+	// generated. One call can fetch secret fields, decrypt encrypted variables, and fetch all
+	// variables of the caller's pipeline. Users must be running a pipeline to call Inject; workloads
+	// need not.
 	Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error)
-	// ListInjectable lists the secrets of which the caller may fetch at least one field with Inject.
-	// The access may come from the caller's pipeline or from a policy.
+	// Start logs a job in and returns its secret values, with one Raft commit and one audit record.
+	// The call needs no token, and issues one only if the job needs it. A denied call does not use up
+	// a one-time credential. The request is limited to 64 KiB.
+	Start(ctx context.Context, in *StartRequest, opts ...grpc.CallOption) (*StartResponse, error)
+	// ListInjectable lists the secrets that the caller may fetch with Inject, in whole or in part.
+	// Access may be granted by the caller's pipeline or by a policy.
 	ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error)
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error)
@@ -701,6 +706,16 @@ func (c *secretServiceClient) Inject(ctx context.Context, in *InjectRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(InjectResponse)
 	err := c.cc.Invoke(ctx, SecretService_Inject_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *secretServiceClient) Start(ctx context.Context, in *StartRequest, opts ...grpc.CallOption) (*StartResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartResponse)
+	err := c.cc.Invoke(ctx, SecretService_Start_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -801,13 +816,17 @@ type SecretServiceServer interface {
 	Fields(context.Context, *FieldsRequest) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(context.Context, *RevealRequest) (*RevealResponse, error)
-	// Inject returns secret values for one run of a job, encrypted to a public key that the run has
-	// generated. A user, unlike a workload, can call it only while running a pipeline. One call can
-	// fetch individual secret fields, decrypt encrypted variables, and fetch all variables of the
-	// caller's pipeline.
+	// Inject returns secret values for one run of a job, encrypted to a public key that the job
+	// generated. One call can fetch secret fields, decrypt encrypted variables, and fetch all
+	// variables of the caller's pipeline. Users must be running a pipeline to call Inject; workloads
+	// need not.
 	Inject(context.Context, *InjectRequest) (*InjectResponse, error)
-	// ListInjectable lists the secrets of which the caller may fetch at least one field with Inject.
-	// The access may come from the caller's pipeline or from a policy.
+	// Start logs a job in and returns its secret values, with one Raft commit and one audit record.
+	// The call needs no token, and issues one only if the job needs it. A denied call does not use up
+	// a one-time credential. The request is limited to 64 KiB.
+	Start(context.Context, *StartRequest) (*StartResponse, error)
+	// ListInjectable lists the secrets that the caller may fetch with Inject, in whole or in part.
+	// Access may be granted by the caller's pipeline or by a policy.
 	ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error)
 	List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error)
 	Versions(context.Context, *VersionsRequest) (*VersionsResponse, error)
@@ -845,6 +864,9 @@ func (UnimplementedSecretServiceServer) Reveal(context.Context, *RevealRequest) 
 }
 func (UnimplementedSecretServiceServer) Inject(context.Context, *InjectRequest) (*InjectResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Inject not implemented")
+}
+func (UnimplementedSecretServiceServer) Start(context.Context, *StartRequest) (*StartResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Start not implemented")
 }
 func (UnimplementedSecretServiceServer) ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListInjectable not implemented")
@@ -977,6 +999,24 @@ func _SecretService_Inject_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SecretServiceServer).Inject(ctx, req.(*InjectRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecretService_Start_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).Start(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_Start_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).Start(ctx, req.(*StartRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1153,6 +1193,10 @@ var SecretService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _SecretService_Inject_Handler,
 		},
 		{
+			MethodName: "Start",
+			Handler:    _SecretService_Start_Handler,
+		},
+		{
 			MethodName: "ListInjectable",
 			Handler:    _SecretService_ListInjectable_Handler,
 		},
@@ -1237,8 +1281,8 @@ type IdentityServiceClient interface {
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(ctx context.Context, in *GetIdentityRequest, opts ...grpc.CallOption) (*GetIdentityResponse, error)
 	// Stop atomically disables a user or workload, revokes its leases, and starts the requested
-	// secret rotations without a grace period. Afterwards, AuditService.What shows which of the
-	// secret values that the principal received are no longer valid.
+	// secret rotations without a grace period. Use AuditService.What afterwards to check whether any
+	// value that the principal received is still valid.
 	Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error)
 }
 
@@ -1448,8 +1492,8 @@ type IdentityServiceServer interface {
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(context.Context, *GetIdentityRequest) (*GetIdentityResponse, error)
 	// Stop atomically disables a user or workload, revokes its leases, and starts the requested
-	// secret rotations without a grace period. Afterwards, AuditService.What shows which of the
-	// secret values that the principal received are no longer valid.
+	// secret rotations without a grace period. Use AuditService.What afterwards to check whether any
+	// value that the principal received is still valid.
 	Stop(context.Context, *StopIdentityRequest) (*Identity, error)
 	mustEmbedUnimplementedIdentityServiceServer()
 }

@@ -35,16 +35,16 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IDTokenServiceClient interface {
 	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
-	// Later calls can change the publisher, but not the URL.
+	// Later calls can change the `publisher` field, but not `url`.
 	PutIDProvider(ctx context.Context, in *PutIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	GetIDProvider(ctx context.Context, in *GetIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(ctx context.Context, in *DeleteIDProviderRequest, opts ...grpc.CallOption) (*DeleteIDProviderResponse, error)
 	// RotateIDKey generates the next signing key ahead of schedule.
 	RotateIDKey(ctx context.Context, in *RotateIDKeyRequest, opts ...grpc.CallOption) (*IDProvider, error)
-	// PublishIDKeys generates the next signing key if it is due, and removes retired keys. Publishing
-	// takes three steps: call this method, write the returned documents to the files that token
-	// verifiers read, and call it again with the key IDs in `written`.
+	// PublishIDKeys generates the next signing key if one is due, and removes retired keys. To
+	// publish keys, call PublishIDKeys and write the returned documents to the files that token
+	// verifiers read. Then call PublishIDKeys again, listing the published key IDs in `written`.
 	PublishIDKeys(ctx context.Context, in *PublishIDKeysRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	// SetIDAudience allows a pipeline to get ID tokens for an audience, or withdraws that permission.
 	SetIDAudience(ctx context.Context, in *SetIDAudienceRequest, opts ...grpc.CallOption) (*SetIDAudienceResponse, error)
@@ -136,16 +136,16 @@ func (c *iDTokenServiceClient) IssueIDToken(ctx context.Context, in *IssueIDToke
 // for forward compatibility.
 type IDTokenServiceServer interface {
 	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
-	// Later calls can change the publisher, but not the URL.
+	// Later calls can change the `publisher` field, but not `url`.
 	PutIDProvider(context.Context, *PutIDProviderRequest) (*IDProvider, error)
 	GetIDProvider(context.Context, *GetIDProviderRequest) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(context.Context, *DeleteIDProviderRequest) (*DeleteIDProviderResponse, error)
 	// RotateIDKey generates the next signing key ahead of schedule.
 	RotateIDKey(context.Context, *RotateIDKeyRequest) (*IDProvider, error)
-	// PublishIDKeys generates the next signing key if it is due, and removes retired keys. Publishing
-	// takes three steps: call this method, write the returned documents to the files that token
-	// verifiers read, and call it again with the key IDs in `written`.
+	// PublishIDKeys generates the next signing key if one is due, and removes retired keys. To
+	// publish keys, call PublishIDKeys and write the returned documents to the files that token
+	// verifiers read. Then call PublishIDKeys again, listing the published key IDs in `written`.
 	PublishIDKeys(context.Context, *PublishIDKeysRequest) (*IDProvider, error)
 	// SetIDAudience allows a pipeline to get ID tokens for an audience, or withdraws that permission.
 	SetIDAudience(context.Context, *SetIDAudienceRequest) (*SetIDAudienceResponse, error)

@@ -38,8 +38,8 @@ type Issuer struct {
 	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // maximum age of the issuer's tokens; default: 25 hours
 	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // this and the following fields are set by the server
 	CreatedUnix   int64                  `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	// The following fields are set only by GetIssuer. They show what the responding node has observed
-	// since it started, or since the issuer was last updated.
+	// Only GetIssuer sets the following fields. They cover the time since the responding node started
+	// or the issuer was last updated.
 	FetchFailure   string `protobuf:"bytes,14,opt,name=fetch_failure,json=fetchFailure,proto3" json:"fetch_failure,omitempty"`          // why the last fetch of the keys failed
 	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when a token that was signed with an unknown key was last seen
 	unknownFields  protoimpl.UnknownFields

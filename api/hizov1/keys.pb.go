@@ -122,9 +122,9 @@ func (x *RotateVaultResponse) GetKeyGeneration() uint32 {
 type RotateRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Subject string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	// The next two fields apply only to the subject "key-holder-shares": the age public key of each
-	// key holder, and the number of shares needed to unseal. If they are empty, the current settings
-	// are kept.
+	// The next two fields apply only if `subject` is "key-holder-shares". They give the key holders'
+	// public keys (age recipients) and the number of shares needed to unseal. Leave them empty to
+	// keep the current settings.
 	KeyHolders    []string `protobuf:"bytes,2,rep,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"`
 	Threshold     uint32   `protobuf:"varint,3,opt,name=threshold,proto3" json:"threshold,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -683,7 +683,7 @@ type KeyHolderShare struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	KeyHolder     uint32                 `protobuf:"varint,1,opt,name=key_holder,json=keyHolder,proto3" json:"key_holder,omitempty"` // number of the key holder, starting at 1
 	Recipient     string                 `protobuf:"bytes,2,opt,name=recipient,proto3" json:"recipient,omitempty"`
-	File          []byte                 `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"` // the key share, encrypted with age to the public key in `recipient`
+	File          []byte                 `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"` // the key share, as an age file encrypted to the public key in `recipient`
 	ConfirmedUnix int64                  `protobuf:"varint,4,opt,name=confirmed_unix,json=confirmedUnix,proto3" json:"confirmed_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

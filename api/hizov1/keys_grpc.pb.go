@@ -34,12 +34,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type KeyServiceClient interface {
-	// RotateVault generates a new key for a vault. Each secret version is encrypted with its own data
-	// key, and those data keys are re-encrypted with the new vault key in the background. The secret
-	// values do not change.
+	// RotateVault generates a new key for a vault. The data key of each secret version is then
+	// re-encrypted with the new vault key in the background. Secret values do not change.
 	RotateVault(ctx context.Context, in *RotateVaultRequest, opts ...grpc.CallOption) (*RotateVaultResponse, error)
-	// Rotate starts a key rotation. The request's subject selects the keys: "root", "node-shares",
-	// "key-holder-shares", "certificates", "vaults" or "vault/NAME".
+	// Rotate starts a key rotation. The request's `subject` field selects the keys: "root",
+	// "node-shares", "key-holder-shares", "certificates", "vaults" or "vault/NAME".
 	Rotate(ctx context.Context, in *RotateRequest, opts ...grpc.CallOption) (*KeyRotation, error)
 	// SetKeySchedule sets or removes the rotation schedule for one kind of key (see Rotate).
 	SetKeySchedule(ctx context.Context, in *SetKeyScheduleRequest, opts ...grpc.CallOption) (*KeyRotation, error)
@@ -137,12 +136,11 @@ func (c *keyServiceClient) AbortKeyHolderShares(ctx context.Context, in *AbortKe
 // All implementations must embed UnimplementedKeyServiceServer
 // for forward compatibility.
 type KeyServiceServer interface {
-	// RotateVault generates a new key for a vault. Each secret version is encrypted with its own data
-	// key, and those data keys are re-encrypted with the new vault key in the background. The secret
-	// values do not change.
+	// RotateVault generates a new key for a vault. The data key of each secret version is then
+	// re-encrypted with the new vault key in the background. Secret values do not change.
 	RotateVault(context.Context, *RotateVaultRequest) (*RotateVaultResponse, error)
-	// Rotate starts a key rotation. The request's subject selects the keys: "root", "node-shares",
-	// "key-holder-shares", "certificates", "vaults" or "vault/NAME".
+	// Rotate starts a key rotation. The request's `subject` field selects the keys: "root",
+	// "node-shares", "key-holder-shares", "certificates", "vaults" or "vault/NAME".
 	Rotate(context.Context, *RotateRequest) (*KeyRotation, error)
 	// SetKeySchedule sets or removes the rotation schedule for one kind of key (see Rotate).
 	SetKeySchedule(context.Context, *SetKeyScheduleRequest) (*KeyRotation, error)

@@ -448,8 +448,8 @@ type IssueLeaseRequest struct {
 	TtlSeconds   int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`      // 0 means the lease role's TTL
 	ExecutionKey []byte                 `protobuf:"bytes,4,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key to which the credential is encrypted
 	Execution    string                 `protobuf:"bytes,5,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the job's run in the audit record
-	// optional upstream in the same vault that uses this role; requires the "connect" permission
-	// instead of "lease"
+	// Optional name of an upstream server in the same vault whose credential comes from this lease
+	// role. If set, the call requires the "connect" permission instead of the "lease" permission.
 	Upstream string `protobuf:"bytes,6,opt,name=upstream,proto3" json:"upstream,omitempty"`
 	// true if a SecurityEngineer is only testing `upstream`; see ReleaseUpstreamRequest.check
 	Check         bool `protobuf:"varint,7,opt,name=check,proto3" json:"check,omitempty"`
@@ -540,12 +540,14 @@ type IssueLeaseResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Lease          *Lease                 `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	ClusterId      string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	SealedUsername []byte                 `protobuf:"bytes,3,opt,name=sealed_username,json=sealedUsername,proto3" json:"sealed_username,omitempty"` // encrypted with HPKE; package api/inject defines the HPKE info
+	SealedUsername []byte                 `protobuf:"bytes,3,opt,name=sealed_username,json=sealedUsername,proto3" json:"sealed_username,omitempty"` // encrypted with the response key; see package api/inject
 	SealedPassword []byte                 `protobuf:"bytes,4,opt,name=sealed_password,json=sealedPassword,proto3" json:"sealed_password,omitempty"`
 	AuditSequence  uint64                 `protobuf:"varint,5,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"` // sequence number of the audit record
-	RenewableUnix  int64                  `protobuf:"varint,6,opt,name=renewable_unix,json=renewableUnix,proto3" json:"renewable_unix,omitempty"` // until this time the caller's token can renew the lease, even after the token expires
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// deadline for renewing the lease with the caller's token, which may already have expired
+	RenewableUnix int64  `protobuf:"varint,6,opt,name=renewable_unix,json=renewableUnix,proto3" json:"renewable_unix,omitempty"`
+	ResponseKey   []byte `protobuf:"bytes,20,opt,name=response_key,json=responseKey,proto3" json:"response_key,omitempty"` // as in InjectResponse
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *IssueLeaseResponse) Reset() {
@@ -618,6 +620,13 @@ func (x *IssueLeaseResponse) GetRenewableUnix() int64 {
 		return x.RenewableUnix
 	}
 	return 0
+}
+
+func (x *IssueLeaseResponse) GetResponseKey() []byte {
+	if x != nil {
+		return x.ResponseKey
+	}
+	return nil
 }
 
 type RenewLeaseRequest struct {
@@ -904,8 +913,8 @@ type RevokeLeasesRequest struct {
 	Pipeline string `protobuf:"bytes,3,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME
 	Identity string `protobuf:"bytes,4,opt,name=identity,proto3" json:"identity,omitempty"` // "workload/NAME"
 	Claim    string `protobuf:"bytes,5,opt,name=claim,proto3" json:"claim,omitempty"`       // NAME=VALUE: leases obtained by a login with this claim
-	// Revoke the leases that the caller's own login has obtained. Several logins of a workload count
-	// as one if they used the same identity provider and have equal claims.
+	// If true, revoke the leases obtained by the caller's login. Logins of a workload with the same
+	// identity provider and claims count as the same login.
 	OwnLogin      bool `protobuf:"varint,6,opt,name=own_login,json=ownLogin,proto3" json:"own_login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1367,7 +1376,7 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\rexecution_key\x18\x04 \x01(\fR\fexecutionKey\x12\x1c\n" +
 	"\texecution\x18\x05 \x01(\tR\texecution\x12\x1a\n" +
 	"\bupstream\x18\x06 \x01(\tR\bupstream\x12\x14\n" +
-	"\x05check\x18\a \x01(\bR\x05check\"\xf9\x01\n" +
+	"\x05check\x18\a \x01(\bR\x05check\"\x9c\x02\n" +
 	"\x12IssueLeaseResponse\x12$\n" +
 	"\x05lease\x18\x01 \x01(\v2\x0e.hizo.v1.LeaseR\x05lease\x12\x1d\n" +
 	"\n" +
@@ -1375,7 +1384,8 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x0fsealed_username\x18\x03 \x01(\fR\x0esealedUsername\x12'\n" +
 	"\x0fsealed_password\x18\x04 \x01(\fR\x0esealedPassword\x12%\n" +
 	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x12%\n" +
-	"\x0erenewable_unix\x18\x06 \x01(\x03R\rrenewableUnix\"`\n" +
+	"\x0erenewable_unix\x18\x06 \x01(\x03R\rrenewableUnix\x12!\n" +
+	"\fresponse_key\x18\x14 \x01(\fR\vresponseKey\"`\n" +
 	"\x11RenewLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +

@@ -48,8 +48,8 @@ type LeaseServiceClient interface {
 	// DeleteRole removes a lease role and revokes its leases.
 	DeleteRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*DeleteLeaseRoleResponse, error)
 	// Issue creates a database user and returns its name and password, encrypted to the caller's
-	// execution_key. A Hizo user, unlike a workload, can call it only while running a pipeline. A
-	// retry with the same request ID revokes the first lease and issues a new one.
+	// execution_key. The caller must be a workload, or a Hizo user who is running a pipeline. A retry
+	// with the same request ID revokes the first lease and issues a new one.
 	Issue(ctx context.Context, in *IssueLeaseRequest, opts ...grpc.CallOption) (*IssueLeaseResponse, error)
 	// Renew extends one of the caller's leases, up to the lease role's maximum TTL. The caller must
 	// still have the "lease" permission.
@@ -207,8 +207,8 @@ type LeaseServiceServer interface {
 	// DeleteRole removes a lease role and revokes its leases.
 	DeleteRole(context.Context, *LeaseRoleRequest) (*DeleteLeaseRoleResponse, error)
 	// Issue creates a database user and returns its name and password, encrypted to the caller's
-	// execution_key. A Hizo user, unlike a workload, can call it only while running a pipeline. A
-	// retry with the same request ID revokes the first lease and issues a new one.
+	// execution_key. The caller must be a workload, or a Hizo user who is running a pipeline. A retry
+	// with the same request ID revokes the first lease and issues a new one.
 	Issue(context.Context, *IssueLeaseRequest) (*IssueLeaseResponse, error)
 	// Renew extends one of the caller's leases, up to the lease role's maximum TTL. The caller must
 	// still have the "lease" permission.

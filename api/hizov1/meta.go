@@ -6,9 +6,13 @@ package hizov1
 const (
 	MetaAuthorization = "authorization"   // "Bearer hizo_…"
 	MetaRequestID     = "hizo-request-id" // a UUIDv7 that stays the same when a request is retried
-	// MetaLeaderGone carries the address (leader_addr) of a leader that the client could not reach.
-	// If the receiving node still believes that the leader is at that address, it waits briefly for
-	// a new leader instead of redirecting the client there again.
+	// MetaAttempt carries an attempt's timestamp in Unix microseconds, which must increase with
+	// each retry. The timestamp stops a delayed attempt from replacing the token or lease created
+	// by a newer attempt.
+	MetaAttempt = "hizo-attempt"
+	// MetaLeaderGone carries the address of a leader that the client could not reach. The receiving
+	// node then waits briefly for a new leader, instead of redirecting the client to the same
+	// address.
 	MetaLeaderGone = "hizo-leader-gone"
 	// MetaPipeline carries the pipeline (VAULT/NAME) that the caller runs. A user must send it in
 	// order to run a pipeline. A workload may omit it, or send the name of its own pipeline.
@@ -46,7 +50,7 @@ const (
 	// The error metadata leader_id and leader_addr name the leader. Both are empty if there is no
 	// leader.
 	ReasonNotLeader = "NOT_LEADER"
-	// with the metadata sealed_by=command, key holders must unseal the cluster
+	// if the error metadata has sealed_by=command, key holders must unseal the cluster manually
 	ReasonSealed             = "SEALED"
 	ReasonNotInitialized     = "NOT_INITIALIZED"
 	ReasonAlreadyInitialized = "ALREADY_INITIALIZED"
@@ -100,8 +104,8 @@ const (
 	InfoField          = "field"
 	InfoRetryAfter     = "retry_after_ms"
 	InfoIndex          = "index"
-	// InfoSealedBy has the value SealedByCommand if the cluster was sealed deliberately. If the key
-	// is absent, the nodes may still unseal automatically.
+	// InfoSealedBy is the metadata key whose value is SealedByCommand if the cluster was sealed
+	// deliberately. Without this entry, the nodes may still unseal automatically.
 	InfoSealedBy = "sealed_by"
 	// InfoPasskey is set on PASSKEY_NEEDED errors. It holds the options for the browser's WebAuthn
 	// call, as JSON.

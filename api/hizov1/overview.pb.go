@@ -200,10 +200,11 @@ func (x *FindRequest) GetAfter() string {
 }
 
 type FindResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Items         []*FindResponse_Item   `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`                                   // at most 100
-	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`                                     // cursor of the next page; empty on the last page
-	ClosedVaults  []string               `protobuf:"bytes,3,rep,name=closed_vaults,json=closedVaults,proto3" json:"closed_vaults,omitempty"` // up to 100 vaults that the caller can see, but whose secrets it cannot list
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Items []*FindResponse_Item   `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"` // at most 100
+	Next  string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`   // cursor of the next page; empty on the last page
+	// up to 100 vaults that the caller can see, but in which the caller cannot list secrets
+	ClosedVaults  []string `protobuf:"bytes,3,rep,name=closed_vaults,json=closedVaults,proto3" json:"closed_vaults,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -262,12 +263,12 @@ func (x *FindResponse) GetClosedVaults() []string {
 type GetOverviewResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // rotation, lease, pipeline, node, shares, backup, sink or denials
-	// Name of the affected secret, pipeline, node or audit sink change. For the kinds "lease" and
-	// "denials", it is the affected user or workload. It may be empty.
+	// Name of the affected object: a secret, a pipeline, a node, or a pending change to an audit
+	// sink. If kind is "lease" or "denials", it names a user or workload. It may be empty.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Text          string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`                             // human-readable description
 	SinceUnix     int64  `protobuf:"varint,4,opt,name=since_unix,json=sinceUnix,proto3" json:"since_unix,omitempty"` // 0: unknown
-	Failing       bool   `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`                      // true if it is failing now; false if it awaits a decision or will fail later
+	Failing       bool   `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`                      // true for a current failure; false for a pending decision or an upcoming failure
 	Command       string `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"`                       // a CLI command that shows details
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

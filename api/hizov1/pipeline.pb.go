@@ -964,7 +964,7 @@ type PipelineKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          []byte                 `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"` // the key file, in PEM
 	Key           *PipelineKey           `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // ID of the previous key; set only by RotatePipelineKey, like old_until_unix
+	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // ID of the previous key; only RotatePipelineKey sets this field and old_until_unix
 	OldUntilUnix  int64                  `protobuf:"varint,4,opt,name=old_until_unix,json=oldUntilUnix,proto3" json:"old_until_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1150,7 +1150,7 @@ func (x *RevokeEncryptedVariableResponse) GetExpiresUnix() int64 {
 
 type ReencryptRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if vault and name are empty, the key ID in the ciphertexts determines the pipeline
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if `vault` and `name` are empty, the pipeline is found from the ciphertexts' key ID
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// variables to re-encrypt, returned in the same order; if one fails, the whole call fails
 	Items         []*ReencryptRequest_Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`

@@ -52,12 +52,12 @@ type PipelineServiceClient interface {
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(ctx context.Context, in *SetIdentitiesRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// SetUsers grants or revokes users' permission to run the pipeline with their own login. It
-	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
-	// hizo-pipeline on each call.
+	// requires the SecurityEngineer role. To run the pipeline, a user sends its name in the metadata
+	// key hizo-pipeline on each call.
 	SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetVariables sets and removes a pipeline's variables. Adding a variable, or setting or removing
-	// a reference to a secret, requires the SecurityEngineer role. A PipelineOwner may change and
-	// remove encrypted variables.
+	// SetVariables sets and removes a pipeline's variables. A PipelineOwner may change and remove
+	// encrypted variables. Only a SecurityEngineer may add variables, or set or remove references to
+	// secrets.
 	SetVariables(ctx context.Context, in *SetVariablesRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
 	// SecurityEngineer role.
@@ -230,12 +230,12 @@ type PipelineServiceServer interface {
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error)
 	// SetUsers grants or revokes users' permission to run the pipeline with their own login. It
-	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
-	// hizo-pipeline on each call.
+	// requires the SecurityEngineer role. To run the pipeline, a user sends its name in the metadata
+	// key hizo-pipeline on each call.
 	SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error)
-	// SetVariables sets and removes a pipeline's variables. Adding a variable, or setting or removing
-	// a reference to a secret, requires the SecurityEngineer role. A PipelineOwner may change and
-	// remove encrypted variables.
+	// SetVariables sets and removes a pipeline's variables. A PipelineOwner may change and remove
+	// encrypted variables. Only a SecurityEngineer may add variables, or set or remove references to
+	// secrets.
 	SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
 	// SecurityEngineer role.

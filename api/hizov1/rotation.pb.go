@@ -707,8 +707,8 @@ type Rotation struct {
 	Paused           bool                   `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
 	NextRunUnix      int64                  `protobuf:"varint,16,opt,name=next_run_unix,json=nextRunUnix,proto3" json:"next_run_unix,omitempty"`
 	Revision         uint64                 `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The List method does not set the next two fields.
-	// who received the old value, then who received the current value; at most 102 of each
+	// The principals that received the old value, followed by those that received the current value,
+	// with at most 102 entries per group. The List RPC omits this field and recipients_since_unix.
 	Recipients []*Recipient `protobuf:"bytes,31,rep,name=recipients,proto3" json:"recipients,omitempty"`
 	// The `recipients` list may lack principals that received a value before this time. 0 means that
 	// the list is complete.
@@ -720,14 +720,14 @@ type Rotation struct {
 	OldVersion   uint32 `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"` // secret version that was current when the rotation began
 	StartedUnix  int64  `protobuf:"varint,22,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
 	PromotedUnix int64  `protobuf:"varint,23,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
-	// when the old value is revoked at the latest; earlier if all consumers have switched
+	// deadline for revoking the old value; it is revoked sooner if all consumers have switched
 	RetiresUnix int64  `protobuf:"varint,24,opt,name=retires_unix,json=retiresUnix,proto3" json:"retires_unix,omitempty"`
 	Failures    uint32 `protobuf:"varint,25,opt,name=failures,proto3" json:"failures,omitempty"` // number of failures of the current step
 	RetryUnix   int64  `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
 	Failure     string `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // the most recent error
 	FailedUnix  int64  `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
-	// The secret versions that the target server might currently accept. It is set while a rotation
-	// is stuck, and after a rotation was given up without knowing which value the server has.
+	// The secret versions that the target server might currently accept. The list is set if a
+	// rotation is stuck, or was abandoned with the server's value unknown.
 	ServerMayHave []uint32 `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"`
 	// up to 1000 running processes that have not switched to the new version
 	Lagging []*LaggingConsumer `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`
@@ -998,8 +998,8 @@ func (x *Rotation) GetLaggingOmitted() uint32 {
 	return 0
 }
 
-// Recipient is a principal that received a secret value, but has no running process that reports
-// which version it uses (no consumer).
+// Recipient is a principal that received a secret value, but has not registered a consumer (a
+// process that reports which version it uses).
 type Recipient struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // if empty, this entry sums up all principals that did not fit into the list
@@ -1008,7 +1008,7 @@ type Recipient struct {
 	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`        // how often the principal received the value
 	FirstUnix     int64                  `protobuf:"varint,5,opt,name=first_unix,json=firstUnix,proto3" json:"first_unix,omitempty"`
 	LastUnix      int64                  `protobuf:"varint,6,opt,name=last_unix,json=lastUnix,proto3" json:"last_unix,omitempty"`
-	UntilUnix     int64                  `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // until when the principal said it would use the value; 0 if unknown
+	UntilUnix     int64                  `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // end of the period for which the principal said it needs the value; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

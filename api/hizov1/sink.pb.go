@@ -792,7 +792,7 @@ type SinkStatus struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Sink               *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
 	Next               uint64                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`                               // the receiver has acknowledged all records below this number
-	Waiting            uint64                 `protobuf:"varint,3,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // number of records from before this call that the receiver has not acknowledged
+	Waiting            uint64                 `protobuf:"varint,3,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // number of unacknowledged records, counting only those written before this call
 	LagSeconds         int64                  `protobuf:"varint,4,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"` // age of the oldest unacknowledged record
 	Resending          uint64                 `protobuf:"varint,5,opt,name=resending,proto3" json:"resending,omitempty"`                     // number of records that Resend has requested and that are not sent yet
 	Skipped            uint64                 `protobuf:"varint,6,opt,name=skipped,proto3" json:"skipped,omitempty"`                         // number of records that the receiver rejected, or that were pruned before delivery

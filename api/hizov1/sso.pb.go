@@ -127,8 +127,7 @@ func (x *SSOProvider) GetDeviceCodeForEngineers() bool {
 type PutProviderRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Provider *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
-	// at most 1 KiB; empty for a public OAuth client. An empty value does not keep the previous
-	// secret
+	// at most 1 KiB; empty for a public OAuth client; an empty value clears any stored secret
 	ClientSecret  string `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -6,7 +6,6 @@ const MaxStopRotations = 100
 // RevokedByRotation reports whether the value may still be valid, and rotating its secret would
 // revoke it.
 func (v *ReceivedValue) RevokedByRotation() bool {
-	// A value with an ID is a lease, and rotating a secret does not revoke a lease. That includes
-	// leases that were issued through an upstream.
+	// A value with an ID is a lease (dynamic credential), which rotating a secret never revokes.
 	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == ""
 }

@@ -28,9 +28,9 @@ type WatchRequest struct {
 	Filters  []*WatchRequest_Filter `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
 	Pipeline bool                   `protobuf:"varint,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // watch for changes to the pipeline that the caller runs
 	Cursor   string                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`      // resume after this cursor from an earlier stream; if empty, start from now
-	// Watch all secrets that the caller may inject. Such a stream cannot resume from a cursor. If it
-	// is given one, it sends a Position whose `resync` field is true. It also sends such a Position
-	// whenever the caller's permissions may have changed.
+	// Watch all secrets for which the caller has the "inject" permission. Cursors are not supported
+	// in this mode: a request with a cursor gets a Position with `resync` set. The server also sends
+	// such a Position whenever the caller's permissions may have changed.
 	Injectable    bool `protobuf:"varint,4,opt,name=injectable,proto3" json:"injectable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -160,9 +160,9 @@ type ConsumerUse struct {
 	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // version that the process uses; 0 if it uses none yet
-	// A human-readable reason why this version is still in use: at most 200 printable ASCII
-	// characters. The leader keeps a consumer's first 8 notes until a call replaces them. It keeps
-	// them only in memory, so repeat them in heartbeats in case the leader changes.
+	// Why the process still uses this version, in at most 200 printable ASCII characters. The leader
+	// keeps up to 8 notes per consumer, until a later call replaces them. Repeat the notes in
+	// heartbeats, because a leader change discards them.
 	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -342,7 +342,7 @@ func (x *RegisterConsumerResponse) GetOutdated() bool {
 type AckConsumerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// only secrets that the consumer has registered; if empty, the call is just a heartbeat
+	// may list only secrets that the consumer has registered; if empty, the call is just a heartbeat
 	Uses []*ConsumerUse `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`
 	// If true, the call is only a heartbeat. The notes in the `uses` field are stored, but its
 	// versions are ignored.

@@ -27,13 +27,12 @@ type Request struct {
 	Encrypted  []EncryptedVariable // encrypted variables from the job's own configuration
 	Pipeline   bool                // request all variables of the caller's pipeline
 
-	// Lifetime is how long the caller will use the values. Rotations do not retire them during that
-	// time (see Values.Until). It must be whole seconds and at most one hour, and the references
-	// must not pin a version. 0 means that the time is unknown.
+	// Lifetime is how long the caller will use the values, in whole seconds up to one hour, or 0 if
+	// unknown. Secret rotations keep the values valid for that long (see Values.Until). If Lifetime
+	// is set, References must not name specific versions.
 	Lifetime time.Duration
-	// Consumer means that the caller will register as a consumer of the secrets (see WatchService).
-	// The status of a rotation then lists the caller only once, as a consumer, and not again as a
-	// recipient of the value.
+	// Consumer is true if the caller will register as a consumer of the secrets (see WatchService).
+	// This keeps the caller from being listed twice in a rotation's status.
 	Consumer bool
 }
 
@@ -125,9 +124,8 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 		return nil, err
 	}
 	if r.Lifetime != 0 {
-		// Also limit the expiry to the requested lifetime as measured by the local clock. If that
-		// clock is behind, it would reach the cluster's timestamp only after the values have
-		// expired.
+		// Cap the expiry at the requested lifetime, measured on the local clock. Otherwise a
+		// machine whose clock is behind would use the values for too long.
 		values.Until = time.Unix(min(resp.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
 	}
 	return values, nil
@@ -139,9 +137,13 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(), Missing: resp.GetMissing(),
 		Warnings: resp.GetWarnings(),
 	}
+	from, err := NewReceiver(key, resp.GetResponseKey())
+	if err != nil {
+		return out, err
+	}
 	out.Offline = time.Duration(resp.GetOfflineSeconds()) * time.Second
-	// A composed variable is a template that contains references. In the response, the values of
-	// those references come after the values of r.References.
+	// A composed variable is a template with secret references. The response lists the values for
+	// templates after the values for r.References.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}
 	for i, v := range resp.GetVariables() {
 		if !name.IsComposition(v.GetSource()) {
@@ -151,13 +153,13 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		if err != nil {
 			return out, err
 		}
-		from := len(refs)
+		first := len(refs)
 		for _, p := range c.Parts {
 			if p.Ref != nil {
 				refs = append(refs, *p.Ref)
 			}
 		}
-		composed[i] = composedAt{&c, from, len(refs)}
+		composed[i] = composedAt{&c, first, len(refs)}
 	}
 	if len(resp.GetValues()) != len(refs) || len(resp.GetVariables()) < len(r.Encrypted) {
 		return out, fmt.Errorf("the cluster returned %d values for %d references: check that the server is of the same version", len(resp.GetValues()), len(refs))
@@ -167,7 +169,7 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		if ref.Version != 0 && uint64(v.GetVersion()) != ref.Version {
 			return out, fmt.Errorf("the cluster returned version %d for %s: this must not happen, do not trust the server", v.GetVersion(), ref)
 		}
-		value, err := OpenValue(key, Target{
+		value, err := OpenValue(from, Target{
 			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(),
 			Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: v.GetVersion(),
 		}, v.GetSealed())
@@ -189,13 +191,12 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		if len(v.GetSealed()) == 0 {
 			c := composed[i]
 			variable.Connect = name.IsConnectReference(v.GetSource())
-			variable.Lease, variable.Composition, variable.Parts = c.text == nil &&
-				!variable.Connect, c.text, out.Values[c.from:c.to]
+			variable.Lease = c.text == nil && !variable.Connect
+			variable.Composition, variable.Parts = c.text, out.Values[c.from:c.to]
 			out.Variables = append(out.Variables, variable)
 			continue
 		}
-		var err error
-		variable.Value, err = OpenVariable(key, VariableTarget{
+		variable.Value, err = OpenVariable(from, VariableTarget{
 			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(),
 			Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
 		}, v.GetSealed())

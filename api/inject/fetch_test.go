@@ -27,30 +27,27 @@ func (l *liar) Inject(
 	_ context.Context, req *hizov1.InjectRequest, _ ...grpc.CallOption,
 ) (*hizov1.InjectResponse, error) {
 	l.asked = req
+	sender, err := inject.NewSender(req.GetExecutionKey())
+	if err != nil {
+		return nil, err
+	}
 	out := &hizov1.InjectResponse{
 		ClusterId: strings.Repeat("ab", 16), Principal: "workload/train", Pipeline: "ml/train", OfflineSeconds: 60,
-		Missing: []string{"GONE"},
+		Missing: []string{"GONE"}, ResponseKey: sender.EncryptedKey(),
 	}
 	for _, r := range req.GetRefs() {
-		sealed, err := inject.SealValue(req.GetExecutionKey(), inject.Target{
+		sealed := inject.SealValue(sender, inject.Target{
 			Cluster: out.ClusterId, Principal: out.Principal, Vault: r.GetVault(), Path: r.GetPath(),
 			Field: r.GetField(), Version: 3,
 		}, secret.New([]byte("value of "+r.GetField())))
-		if err != nil {
-			l.t.Error(err)
-		}
 		out.Values = append(out.Values, &hizov1.InjectResponse_Value{Version: 3, Sealed: sealed})
 	}
 	variable := func(n, source string, version uint32) {
 		v := &hizov1.InjectResponse_Variable{Name: n, Source: source, Version: version}
-		var err error
-		v.Sealed, err = inject.SealVariable(req.GetExecutionKey(), inject.VariableTarget{
+		v.Sealed = inject.SealVariable(sender, inject.VariableTarget{
 			Cluster: out.ClusterId, Principal: out.Principal, Pipeline: out.Pipeline, Variable: n, Source: source,
 			Version: version,
 		}, secret.New([]byte("value of "+n)))
-		if err != nil {
-			l.t.Error(err)
-		}
 		out.Variables = append(out.Variables, v)
 	}
 	for _, s := range req.GetEncrypted() {

@@ -11,9 +11,9 @@ import (
 
 func idTokenInfo(audience string) []byte { return []byte("hizo/inject/id-token/v1/" + audience) }
 
-// SealIDToken encrypts token with HPKE (RFC 9180) and binds it to audience. executionKey is an
-// MLKEM768-X25519 public key of hybrid.PublicSize bytes; anything else returns hybrid.ErrPublicKey.
-// The result is hybrid.Overhead bytes longer than token.
+// SealIDToken encrypts an ID token to executionKey with HPKE (RFC 9180), and binds the ciphertext
+// to the audience. Encryption adds hybrid.Overhead bytes. The key must be an MLKEM768-X25519 public
+// key of hybrid.PublicSize bytes; otherwise the error is hybrid.ErrPublicKey.
 func SealIDToken(executionKey []byte, audience string, token secret.Bytes) ([]byte, error) {
 	return hybrid.Seal(executionKey, idTokenInfo(audience), token.Reveal())
 }

@@ -22,11 +22,31 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sealed, err := inject.SealValue(key.Public(), target, secret.New([]byte("hunter2")))
-	if err != nil {
-		t.Fatal(err)
+	newResponse := func() (*hybrid.Sender, *hybrid.Receiver) {
+		to, err := inject.NewSender(key.Public())
+		if err != nil {
+			t.Fatal(err)
+		}
+		from, err := inject.NewReceiver(key, to.EncryptedKey())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return to, from
 	}
-	value, err := inject.OpenValue(key, target, sealed)
+	to, from := newResponse()
+	sealed := inject.SealValue(to, target, secret.New([]byte("hunter2")))
+	if bytes.Equal(sealed, inject.SealValue(to, target, secret.New([]byte("hunter2")))) {
+		t.Error("a reference that occurs twice in a response reuses a nonce")
+	}
+	_, fromOther := newResponse()
+	if _, err := inject.OpenValue(fromOther, target, sealed); !errors.Is(err, hybrid.ErrOpen) {
+		t.Errorf("the key of another response: got %v, want hybrid.ErrOpen", err)
+	}
+	otherKey, _ := hybrid.NewKey()
+	if _, err := inject.NewReceiver(otherKey, to.EncryptedKey()); !errors.Is(err, hybrid.ErrOpen) {
+		t.Errorf("the key of another execution: got %v, want hybrid.ErrOpen", err)
+	}
+	value, err := inject.OpenValue(from, target, sealed)
 	if err != nil || string(value.Reveal()) != "hunter2" {
 		t.Fatalf("OpenValue: %v", err)
 	}
@@ -42,16 +62,16 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 	for what, change := range changes {
 		other := target
 		change(&other)
-		if _, err := inject.OpenValue(key, other, sealed); !errors.Is(err, hybrid.ErrOpen) {
+		if _, err := inject.OpenValue(from, other, sealed); !errors.Is(err, hybrid.ErrOpen) {
 			t.Errorf("another %s: got %v, want hybrid.ErrOpen", what, err)
 		}
 	}
-	if _, err := inject.SealValue([]byte("no key"), target, secret.New(nil)); !errors.Is(err, hybrid.ErrPublicKey) {
+	if _, err := inject.NewSender([]byte("no key")); !errors.Is(err, hybrid.ErrPublicKey) {
 		t.Errorf("bad execution key: got %v, want hybrid.ErrPublicKey", err)
 	}
 }
 
-// Client and server compute the HPKE info independently, possibly in different releases, so its
+// Client and server compute the associated data independently, possibly in different releases, so its
 // bytes must never change.
 func TestInfoIsStable(t *testing.T) {
 	const want = "0000000e68697a6f2f696e6a6563742f7631" +

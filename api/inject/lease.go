@@ -20,7 +20,7 @@ type LeaseTarget struct {
 	Field     string // "username" or "password"
 }
 
-// Info returns the HPKE info that binds a ciphertext to t.
+// Info returns the associated data that binds a ciphertext to t.
 func (t LeaseTarget) Info() []byte {
 	b := aad.AppendString(nil, leaseDomain)
 	b = aad.AppendString(b, t.Cluster)
@@ -31,18 +31,14 @@ func (t LeaseTarget) Info() []byte {
 	return aad.AppendString(b, t.Field)
 }
 
-// SealLease encrypts a user name or a password to the public key of an execution.
-func SealLease(executionKey []byte, t LeaseTarget, value secret.Bytes) ([]byte, error) {
-	sealed, err := hybrid.Seal(executionKey, t.Info(), value.Reveal())
-	if err != nil {
-		return nil, fmt.Errorf("seal the %s of a lease of %s/%s for execution: %w", t.Field, t.Vault, t.Role, err)
-	}
-	return sealed, nil
+// SealLease encrypts a user name or a password for a response.
+func SealLease(to *hybrid.Sender, t LeaseTarget, value secret.Bytes) []byte {
+	return to.Seal(value.Reveal(), t.Info())
 }
 
 // OpenLease decrypts the result of SealLease for the same target.
-func OpenLease(key *hybrid.Key, t LeaseTarget, sealed []byte) (secret.Bytes, error) {
-	value, err := key.Open(sealed, t.Info())
+func OpenLease(from *hybrid.Receiver, t LeaseTarget, sealed []byte) (secret.Bytes, error) {
+	value, err := from.Open(sealed, t.Info())
 	if err != nil {
 		return secret.Bytes{}, fmt.Errorf("open the %s of lease %s of %s/%s: %w", t.Field, t.Lease,
 			t.Vault, t.Role, err)

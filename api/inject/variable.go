@@ -20,7 +20,7 @@ type VariableTarget struct {
 	Version   uint32 // version of the secret, if Source is a reference
 }
 
-// Info returns the HPKE info that binds a ciphertext to t.
+// Info returns the associated data that binds a ciphertext to t.
 func (t VariableTarget) Info() []byte {
 	b := aad.AppendString(nil, variableDomain)
 	b = aad.AppendString(b, t.Cluster)
@@ -31,18 +31,14 @@ func (t VariableTarget) Info() []byte {
 	return aad.AppendUint32(b, t.Version)
 }
 
-// SealVariable encrypts the value of a variable to the public key of an execution.
-func SealVariable(executionKey []byte, t VariableTarget, value secret.Bytes) ([]byte, error) {
-	sealed, err := hybrid.Seal(executionKey, t.Info(), value.Reveal())
-	if err != nil {
-		return nil, fmt.Errorf("seal %s for execution: %w", t.Variable, err)
-	}
-	return sealed, nil
+// SealVariable encrypts the value of a variable for a response.
+func SealVariable(to *hybrid.Sender, t VariableTarget, value secret.Bytes) []byte {
+	return to.Seal(value.Reveal(), t.Info())
 }
 
 // OpenVariable decrypts the result of SealVariable for the same target.
-func OpenVariable(key *hybrid.Key, t VariableTarget, sealed []byte) (secret.Bytes, error) {
-	value, err := key.Open(sealed, t.Info())
+func OpenVariable(from *hybrid.Receiver, t VariableTarget, sealed []byte) (secret.Bytes, error) {
+	value, err := from.Open(sealed, t.Info())
 	if err != nil {
 		return secret.Bytes{}, fmt.Errorf("open the variable %s of %s: %w", t.Variable, t.Pipeline, err)
 	}

@@ -18,9 +18,8 @@ type WholeRequest struct {
 	Consumer  bool
 }
 
-// FetchWhole gets those fields of one secret version that the caller is allowed to inject, and
-// decrypts them as Fetch does. It returns them as a RevealResponse. Clear the response's fields
-// after use.
+// FetchWhole fetches and decrypts one version of a secret. The result holds every field for which
+// the caller has the "inject" permission. Clear the fields after use.
 func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.RevealResponse, error) {
 	secret, version := r.Secret, r.Version
 	key, err := hybrid.NewKey()
@@ -44,8 +43,12 @@ func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.
 		Fields: map[string][]byte{},
 	}
 	out.Metadata = w.GetMetadata()
+	from, err := NewReceiver(key, resp.GetResponseKey())
+	if err != nil {
+		return nil, err
+	}
 	for field, sealed := range w.GetSealed() {
-		value, err := OpenValue(key, Target{
+		value, err := OpenValue(from, Target{
 			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(),
 			Vault: secret.Vault, Path: secret.Path, Field: field, Version: w.GetVersion(),
 		}, sealed)

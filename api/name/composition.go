@@ -40,16 +40,16 @@ func HasReference(s string) bool {
 	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
 
-// IsComposition reports whether s contains a reference but is not itself a bare reference. The text
-// may still be invalid.
+// IsComposition reports whether s contains a reference but does not start with one. It does not
+// validate s.
 func IsComposition(s string) bool { return HasReference(s) && !beginsAsReference(s) }
 
 func beginsAsReference(s string) bool {
 	return IsReference(s) || IsLeaseReference(s) || IsConnectReference(s)
 }
 
-// References returns the references in s, which is either a single reference or a composition. They
-// are in canonical form.
+// References returns the references in s, in canonical form. The text s is either a single
+// reference or a Composition.
 func References(s string) (list []string) {
 	if beginsAsReference(s) {
 		return []string{s}
@@ -62,9 +62,9 @@ func References(s string) (list []string) {
 
 var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 
-// ParseComposition parses a composition. A reference outside of braces is an error: it would not be
-// replaced, and the program would use the reference text as if it were the value. Errors match
-// ErrNotCanonical. They quote only the references, because the other text may be a secret.
+// ParseComposition parses a Composition. A reference outside of braces is an error, because it
+// would never be replaced by its value. All errors wrap ErrNotCanonical. They never quote the text
+// around the references, which may be secret.
 func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, ConnectScheme) {
 		return Composition{}, errComposedConnect
@@ -118,7 +118,7 @@ func parsePart(text string) (Part, error) {
 }
 
 // Fill returns the text with each reference replaced by the corresponding value. It fails if a
-// value can't be quoted for its position.
+// value cannot be escaped, such as invalid UTF-8 inside JSON.
 func (c Composition) Fill(values [][]byte) ([]byte, error) {
 	size := len(c.Text)
 	for _, v := range values {

@@ -1,9 +1,9 @@
 // Package name validates the names of all objects, and parses references.
 //
-// Each name is checked once, on input, and rejected unless it is in canonical form. The package
-// never trims or changes a name. In other secrets managers, access rules have been bypassed through
-// names with two spellings: "..", "//", upper case, or lookalike letters. A name that this package
-// accepts is stored, compared, authorized and audited byte for byte.
+// A name is rejected unless it is already in canonical form. It is never trimmed or changed, so it
+// is stored, authorized and audited byte for byte. This prevents attackers from bypassing access
+// rules with a second spelling of a name, such as one with "..", "//", upper case or lookalike
+// letters.
 //
 // Names of vaults, users, workloads, nodes and policies are lower-case ASCII. A path may contain
 // the letters of one Unicode script, in normalization form C (NFC).
@@ -79,7 +79,8 @@ func Policy(s string) (string, error) { return label("policy name", s, MaxPolicy
 func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "") }
 
 // label validates a short ASCII name. The name must begin and end with a–z or 0–9. In between, it
-// may also contain '-', '_', '.' and the given extra characters, but not two of them in a row.
+// may also contain punctuation: '-', '_', '.' and the characters in the `extra` argument. Two
+// punctuation characters in a row are not allowed.
 func label(what, s string, most int, extra string) (string, error) {
 	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// DidYouMean returns a "did you mean" question that suggests the given words, at most five of them.
+// DidYouMean formats up to five words as a suggestion: did you mean "a" or "b"?
 func DidYouMean(words []string) string {
 	var quoted []string
 	for _, w := range words[:min(len(words), 5)] {
@@ -15,8 +15,8 @@ func DidYouMean(words []string) string {
 	return "did you mean " + strings.Join(quoted, " or ") + "?"
 }
 
-// Nearest returns the known words with the smallest edit distance to the given word, and that
-// distance. If the given word is a prefix of a known word, their distance is at most 1.
+// Nearest returns the known words that are closest to the input, and their edit distance from it. A
+// known word that starts with the input has a distance of at most 1.
 func Nearest(word string, known []string) (near []string, edits int) {
 	word, edits = strings.ToLower(word), math.MaxInt
 	for _, k := range known {

@@ -58,8 +58,8 @@ func Path(s string) (string, error) {
 	if !norm.NFC.IsNormalString(s) {
 		return reject("is not in Unicode normal form C: send %s", quote(norm.NFC.String(s)))
 	}
-	// Compatibility forms, such as full-width letters and ligatures, are valid in normal form C but
-	// look like other letters.
+	// Reject Unicode compatibility forms, such as full-width letters and ligatures. They look like
+	// other letters, and NFC normalization does not remove them.
 	if !norm.NFKC.IsNormalString(s) {
 		return reject("has letters that only look like others (compatibility forms): send %s",
 			quote(norm.NFKC.String(s)))
@@ -103,8 +103,8 @@ func pathRune(r rune, first bool) string {
 }
 
 // lookalikes are the Unicode scripts whose letters can be confused with each other. A path may use
-// only one of them. Two paths that each use a different script can still look the same, but a
-// listing would then show what looks like a duplicate.
+// only one of these scripts. This rule does not prevent an all-Latin path and an all-Cyrillic path
+// from looking the same.
 var lookalikes = []struct {
 	name  string
 	table *unicode.RangeTable

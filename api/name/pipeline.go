@@ -56,10 +56,9 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether an environment variable is reserved. A pipeline may set a
-// reserved variable only if that is explicitly allowed. Reserved variables determine which program
-// runs and which files it reads, or are used by Hizo itself. An attacker who could set them would
-// control the job.
+// ReservedVariable reports whether an environment variable could be used to take over a job. These
+// variables select the code that runs or the files that it reads, or they configure Hizo itself. A
+// pipeline may set them only if that is explicitly allowed.
 func ReservedVariable(s string) bool {
 	switch s {
 	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",

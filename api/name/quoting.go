@@ -22,7 +22,7 @@ var Quotings = map[string]Quoting{
 	"shell":  within('\'', shellString),
 }
 
-// maxQuoted is the maximum number of bytes that a quoting writes for one input byte.
+// maxQuoted is the maximum number of bytes that a Quoting function writes for one input byte.
 const maxQuoted = 6
 
 var (

@@ -79,8 +79,8 @@ func IsAllFields(s string) bool {
 	return ref.Field == AllFields
 }
 
-// ParseGrant is like ParseReference, but also accepts AllFields as the field. It is for the
-// references that a pipeline declares.
+// ParseGrant parses a reference that a pipeline declares. Unlike ParseReference, it accepts the
+// wildcard field "*".
 func ParseGrant(s string) (Reference, error) {
 	reject := func(reason string) (Reference, error) {
 		return Reference{}, &Error{What: "reference", Input: s, Reason: reason}

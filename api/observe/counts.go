@@ -66,8 +66,8 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 			states["paused"]++
 		case due:
 			states["due"]++
-			// A rotation that is waiting for its time window does not count as late, because
-			// NextRun is then the start of that window.
+			// Measure the delay from NextRun. If a rotation may only run in a time window, NextRun
+			// is the start of that window, so waiting for the window is not a delay.
 			if r.NextRun > 0 && r.NextRun <= now {
 				late = time.Duration(now-r.NextRun) * time.Millisecond
 			}

@@ -47,8 +47,8 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 		Node: st.ID, Initialized: st.Initialized, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
-	// If the leader has stopped responding, report that time as lag. The cause may be a saturated
-	// link, which delays both replication and these responses.
+	// If the leader has stopped responding, report at least the time since its last response as
+	// replication lag.
 	if st.Leader.ID != "" && silent > maxLag {
 		r.LagMS = max(late, silent).Milliseconds()
 	}

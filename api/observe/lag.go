@@ -30,7 +30,7 @@ type lagTracker struct {
 
 	mu     sync.Mutex // guards the fields below
 	lag    cluster.Lag
-	polled time.Time // start of the last successful poll, or else of the first failed poll; zero before any poll
+	polled time.Time // start of the last successful poll; until one succeeds, start of the first poll
 }
 
 func newLagTracker(now func() time.Time) *lagTracker { return &lagTracker{now: now} }
@@ -63,9 +63,8 @@ func (l *lagTracker) poll(ctx context.Context, node progress) {
 	l.record(begin, index, node.Applied())
 }
 
-// recordFailure records a failed poll of the leader. It has an effect only on the very first poll:
-// with no earlier response to measure from, the time without a response is measured from this
-// failure.
+// recordFailure records a failed poll of the leader. Only a failure of the very first poll matters:
+// it sets the time since which the leader counts as unresponsive.
 func (l *lagTracker) recordFailure(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,9 +80,9 @@ func (l *lagTracker) record(at time.Time, index, applied uint64) {
 	l.lag.Record(at, index, applied)
 }
 
-// behind returns two durations. The first is how long ago the leader reported the oldest index that
-// this node has not applied yet. The second is the time since the leader last responded, and is
-// negative until the first poll.
+// behind returns two durations. `late` is the age of the oldest index that the leader has reported
+// and this node has not applied yet. `silent` is the time since the leader last responded, or
+// negative before the first poll.
 func (l *lagTracker) behind(applied uint64) (late, silent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

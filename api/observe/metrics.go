@@ -82,7 +82,8 @@ func (g gauges) set(name, help string, value float64) {
 
 func (g gauges) setBool(name, help string, value bool) { g.set(name, help, float64(oneIf(value))) }
 
-// setByLabel sends one series for each key of values.
+// setByLabel sends one time series for each entry of the `values` map, with the entry's key as the
+// label value.
 func (g gauges) setByLabel(name, help, label string, values map[string]int) {
 	desc := prometheus.NewDesc(name, help, []string{label}, nil)
 	for key, value := range values {
@@ -186,8 +187,8 @@ func (g gauges) collectState(store *fsm.Store, counts stateCounts) {
 }
 
 func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
-	// Read the checkpoint before the log size. In the other order, a new checkpoint could cover
-	// more records than the size that was read.
+	// Read the checkpoint before the log size, so that the checkpoint never covers more records
+	// than `size`.
 	checkpoint, ok := store.LatestCheckpoint()
 	size := store.AuditSize()
 	g.set("hizo_audit_records", "Records in the audit log.", float64(size))

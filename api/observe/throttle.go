@@ -9,9 +9,8 @@ import (
 )
 
 // throttle charges each request to the CPU budget of the client's network. Requests over budget
-// wait in a shared queue, which is served at a rate that uses 5% of a CPU core. No request is
-// rejected, because a liveness probe may share its address with an attacker, and a failed probe
-// restarts the node.
+// wait in a shared queue, which may use 5% of a CPU core. They are never rejected. Otherwise an
+// attacker on the liveness probe's network could make the probe fail and get the node restarted.
 func throttle(budget *limit.Budget, cost time.Duration, next http.Handler) http.Handler {
 	turns := time.Tick(20 * cost)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -6,9 +6,8 @@ import "slices"
 // Hizo::Action::"reveal".
 type Action string
 
-// Actions on secrets. Custom policies apply to these actions. Administrative actions, in contrast,
-// are governed only by the shipped (built-in) policies. A custom policy therefore cannot lock out
-// SecurityEngineers or let others manage the cluster.
+// Actions on secrets. Custom policies apply to these actions, but not to administrative actions. A
+// custom policy therefore cannot lock out SecurityEngineers or let others manage the cluster.
 const (
 	Reveal   Action = "reveal"   // return a Secret's plaintext to the caller
 	Inject   Action = "inject"   // deliver a Secret's value, encrypted to a job's ephemeral key
@@ -21,13 +20,13 @@ const (
 	Open     Action = "open"     // deliver a Pipeline's encrypted variable or ID token to a job
 )
 
-// Actions on watches and consumers. Custom policies apply to these actions too. If no policy
-// mentions Watch or Consume, the decision for Inject is used. A workload that may get a value may
-// therefore also watch for new versions, and report which version it uses.
+// Actions for watching secrets and for tracking their consumers (the clients that use them). Custom
+// policies apply to these actions. If no policy mentions Watch or Consume, these two actions are
+// allowed whenever Inject is.
 const (
-	// resource: a Secret or a Vault; to watch its own pipeline, the caller names itself
+	// resource: a Secret or a Vault; for a watch on the caller's pipeline, the caller's identity
 	Watch Action = "watch"
-	// resource: a Secret; to unregister its own consumer, the caller names itself
+	// resource: a Secret; for unregistering a consumer, the caller's identity
 	Consume      Action = "consume"
 	ConsumerList Action = "consumer.list" // resource: a Vault
 )
@@ -71,7 +70,7 @@ const (
 	Search Action = "search"
 )
 
-// Actions on policies. Their resource is the System. For PolicyExplain, however, it is the
+// Actions on policies. Their resource is the System, except that PolicyExplain acts on the
 // principal whose access is explained.
 const (
 	PolicyPut     Action = "policy.put"
@@ -114,7 +113,8 @@ const (
 	PipelineCreate Action = "pipeline.create"
 	PipelineList   Action = "pipeline.list"
 	PipelineShow   Action = "pipeline.show"
-	// change who runs a pipeline or which secrets it references, or add variables
+	// PipelineGrant covers adding variables to a pipeline, changing who may run it, and changing
+	// which secrets it references.
 	PipelineGrant Action = "pipeline.grant"
 	// PipelineSet sets the encrypted value of a variable that a SecurityEngineer has already added.
 	PipelineSet             Action = "pipeline.set"
@@ -204,7 +204,7 @@ const (
 	RetentionSet Action = "retention.set"
 	SinkConfirm  Action = "sink.confirm" // confirm a proposed change to a sink or to the retention
 	SinkCancel   Action = "sink.cancel"
-	SinkList     Action = "sink.list" // list sinks, and show their status and the retention
+	SinkList     Action = "sink.list" // list the sinks, with their status and the audit retention setting
 	SinkResend   Action = "sink.resend"
 )
 

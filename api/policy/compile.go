@@ -1,10 +1,10 @@
 // Package policy implements access control with Cedar policies. The "shipped" policies are built
 // into the program, and SecurityEngineers add custom policies.
 //
-// The two kinds have different powers. Custom policies apply only to actions on secrets. The
-// shipped policies alone decide who manages vaults, identities, the audit log and the cluster. They
-// also impose restrictions on secrets that no custom policy can lift: only SecurityEngineers can
-// reveal values, and a user can inject values only by running a pipeline.
+// Custom policies apply only to actions on secrets. The shipped policies alone decide who manages
+// vaults, identities, the audit log and the cluster. No custom policy can override these two rules:
+// only SecurityEngineers can reveal values, and a user can inject values only by running a
+// pipeline.
 //
 // A Set is immutable and safe for concurrent use. Decide uses no clock and no state, so it is
 // deterministic.
@@ -74,9 +74,9 @@ type rule struct {
 	readsTime   bool // the rule reads the time, or the context as a whole
 	readsFields bool // the rule reads entity attributes
 
-	// bounds returns two variants of a rule that depends on the request context. The narrow variant
-	// matches only if the rule matches in every context. The wide variant matches if the rule might
-	// match in some context. See rule.assuming.
+	// bounds returns two variants of the rule that ignore the request context. `narrow` matches
+	// only if the rule would match in every context. `wide` matches if the rule might match in some
+	// context.
 	bounds func() (narrow, wide *rule)
 }
 
@@ -116,10 +116,9 @@ func Shipped() []Source {
 	return out
 }
 
-// Compile builds a Set from the shipped policies and the given custom policies. It does not repeat
-// the checks of Validate, because those checks may have changed since a policy was stored. It
-// returns an error if a policy does not parse. The caller must then deny every request that depends
-// on policies.
+// Compile builds a Set from the shipped policies and the given custom policies. It does not call
+// Validate, whose rules may have changed since a policy was stored. If a policy does not parse,
+// Compile returns an error, and the caller must deny every request that depends on policies.
 func Compile(sources []Source) (*Set, error) {
 	if len(sources) > MaxPolicies {
 		return nil, ErrTooMany
@@ -204,8 +203,8 @@ func (r *rule) note(expression ast.IsNode) {
 	})
 }
 
-// noteField records that the rule reads a field of an expression. It reports whether that
-// expression must be inspected too.
+// noteField records that the rule reads a field of the expression in the `of` argument. It reports
+// whether the caller must inspect that expression too.
 func (r *rule) noteField(of ast.IsNode, field string) bool {
 	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
 		r.readsFields = true

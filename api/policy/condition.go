@@ -17,9 +17,8 @@ import (
 // MaxCondition bounds the text of a condition in bytes.
 const MaxCondition = 4 << 10
 
-// Condition is a Cedar expression that the JWT claims of a login must satisfy for a binding to
-// apply. It is evaluated again each time the resulting token is used. The token stores the claims
-// but no other context of the login, so a condition can read only context.claims. For example:
+// Condition is a Cedar expression over the JWT claims of a login. A claim binding applies only if
+// its condition holds. The expression can read only context.claims. For example:
 //
 //	context.claims.hasTag("ref") && context.claims.getTag("ref") like "refs/tags/v*"
 type Condition struct {
@@ -126,11 +125,12 @@ func ownLines(err error) error {
 // Claims returns the names of the claims that the condition reads.
 func (c *Condition) Claims() []string { return c.claims }
 
-// Demands reports whether the condition can be true only if some claim has a particular value.
-// Merely mentioning a claim, or requiring it to differ from a value, does not count. The callback
-// decides which comparisons qualify. It receives the claim's name and the text that the claim is
-// compared with. For ==, that text is the value followed by a newline. For the `like` operator, it
-// is the Cedar pattern.
+// Demands reports whether the condition requires some claim to have a particular value. Merely
+// mentioning a claim, or requiring it to differ from a value, does not count.
+//
+// The `says` callback decides whether a comparison counts. It receives the claim's name and the
+// text that the claim is compared with. For `like`, that text is the Cedar pattern. For ==, it is
+// the value followed by a newline.
 func (c *Condition) Demands(says func(claim, text string) bool) bool {
 	return demands((*ast.Policy)(c.policy.AST()).Conditions[0].Body, says)
 }

@@ -87,8 +87,8 @@ type evaluation struct {
 	request   Request
 	principal types.EntityUID
 	roles     []string
-	// true if some policy reads entity attributes; building them is expensive, so it is skipped
-	// otherwise
+	// fields is true if some policy reads entity attributes. The attributes are expensive, so they
+	// are built only then.
 	fields bool
 
 	actor  *types.Entity // principal entity, built on first use
@@ -103,9 +103,9 @@ func newEvaluation(r Request) *evaluation {
 	return w
 }
 
-// mayMatch returns false if the scope of a rule certainly does not match the request. This is only
-// an optimization, because Cedar checks the scope again. Checking an entity and its direct parents
-// is enough, because the hierarchy has only one level.
+// mayMatch is a fast filter that returns false if a rule's scope cannot match the request. Cedar
+// checks the scope again. The entity hierarchy has only one level, so only direct parents are
+// compared.
 func (w *evaluation) mayMatch(r *rule) bool {
 	if !w.mayMatchPrincipal(r) {
 		return false

@@ -12,10 +12,10 @@ import (
 // maxExamples limits the number of paths that one call to AllowsSomeSecret evaluates.
 const maxExamples = 64
 
-// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault, whether
-// or not a secret exists there. It ignores the request's resource, and instead tries the paths that
-// the principal's policies mention. A true result is always correct. A false result can be wrong if
-// a path must match several patterns at once, or if there are more than maxExamples paths to try.
+// AllowsSomeSecret reports whether the request would be allowed for at least one path in a vault.
+// The path need not exist. It ignores r.Resource, and tries the paths that the principal's policies
+// mention. It may wrongly return false if a path must match several patterns at once, or if there
+// are more than maxExamples paths to try.
 func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	w, tried := newEvaluation(r), map[string]bool{}
 	for _, one := range s.byAction[r.Action] {
@@ -37,8 +37,8 @@ func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	return false
 }
 
-// examples returns sample paths in a vault that the rule may match: the secrets that the rule
-// names, its string literals, one match for each of its patterns, and one arbitrary path.
+// examples returns sample paths in a vault that the rule may match. They are the secrets and string
+// literals in the rule, one match for each `like` pattern, and one arbitrary path.
 func (r *rule) examples(vault string) []string {
 	const anyName = "any-secret"
 	paths := []string{anyName}

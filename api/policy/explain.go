@@ -110,14 +110,13 @@ func (s *Set) missing(r Request, e Explanation) []string {
 		out = append(out, line)
 	}
 	if shipped {
-		// no policy can override a built-in forbid rule, and the rule's own message says who is
-		// allowed
+		// No policy can override a built-in forbid rule, so there is nothing more to suggest.
 		return out
 	}
 	for _, v := range e.Verdicts {
 		switch {
-		// Add no message for these statements. Other messages explain them better (see the hint
-		// function).
+		// Skip forbid rules, and built-in permits whose condition does not hold. Other messages
+		// cover them.
 		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot:
 		case v.Result == ConditionNot:
 			out = append(out, fmt.Sprintf("permit %s is about this, but its condition does not hold", v.ID))
@@ -132,10 +131,8 @@ func (s *Set) missing(r Request, e Explanation) []string {
 	return out
 }
 
-// hint describes how to get permission for a denied request. It is called only if no built-in
-// policy forbids the request. The action is then one of grantableActions, because for every other
-// action the built-in policies explicitly forbid whatever they do not permit. TestMatrix verifies
-// that.
+// hint describes how to get permission for a denied request. Call it only if no built-in policy
+// forbids the request.
 func hint(r Request) string {
 	switch r.Principal.Kind {
 	case name.KindWorkload:

@@ -56,9 +56,9 @@ func (s *Set) Reach(r Request) (out Reach) {
 	return out
 }
 
-// assuming returns a copy of the rule in which every test of the unknown context (time, address,
-// login method, claims) is replaced by a constant. If the match argument is true, the constants are
-// chosen so that the rule matches if possible. Otherwise they are chosen so that it does not.
+// assuming returns a copy of the rule that no longer depends on the time, address, login method or
+// claims. Each test of those values is replaced by a constant. The constants favor a match if the
+// `match` argument is true, and a mismatch otherwise.
 func (r *rule) assuming(match bool) *rule {
 	tree := *r.tree
 	tree.Conditions = slices.Clone(tree.Conditions)
@@ -68,9 +68,8 @@ func (r *rule) assuming(match bool) *rule {
 	return &rule{id: r.id, forbid: r.forbid, policy: cedar.NewPolicyFromAST((*cedarast.Policy)(&tree))}
 }
 
-// assume rewrites an expression so that it evaluates to the wanted value if possible. It does so by
-// substituting a constant for each operand of &&, || or ! that reads the unknown context (time,
-// address, login method, claims).
+// assume replaces each test of the time, address, login method or claims in an expression by true
+// or false. It picks the constants that help the whole expression evaluate to the `want` argument.
 func assume(node ast.IsNode, want bool) ast.IsNode {
 	switch n := node.(type) {
 	case ast.NodeTypeAnd:

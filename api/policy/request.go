@@ -104,9 +104,9 @@ type Request struct {
 // Decision is the result of evaluating a Request.
 type Decision struct {
 	Allowed bool
-	// Policies are the IDs of the policies that determined the decision, in a fixed order: the
-	// matching forbid policies if there are any, or else the matching permit policies. If no policy
-	// matches, the list is empty and the request is denied.
+	// Policies are the IDs of the policies that determined the decision, in a fixed order. If any
+	// forbid policies match, only those are listed. If no policy matches, the list is empty and the
+	// request is denied.
 	Policies []string
 	// Errors are the evaluation errors of policies. A failed forbid denies the request. A failed
 	// permit does not match.

@@ -25,8 +25,8 @@ func IsRole(role string) bool { return slices.Contains(Roles(), role) }
 func CanHold(kind name.Kind) bool { return kind == name.KindUser }
 
 // CanGrant reports whether a caller with the given roles may grant and revoke a role. Only
-// SecurityEngineers may. It does not check whether the last SecurityEngineer would lose that role.
-// That check is in the state machine, which applies concurrent revocations one at a time.
+// SecurityEngineers may. Revoking the role of the last SecurityEngineer is prevented by the state
+// machine, not here.
 func CanGrant(granter []string, role string) bool {
 	return IsRole(role) && slices.Contains(granter, SecurityEngineer)
 }

@@ -29,17 +29,17 @@ func Upstream(vault, upstream string) Resource {
 	}
 }
 
-// Releasing returns a copy of the upstream resource r that also names the secret and the lease role
-// that supply its credential. Both are in the upstream's vault, and either may be empty.
+// Releasing returns a copy of r, an upstream resource, that also records where the upstream's
+// credential comes from. The secret and the lease role are in the upstream's vault, and either may
+// be empty.
 func (r Resource) Releasing(secret, leaseRole string) Resource {
 	r.secret, r.leaseRole = secret, leaseRole
 	return r
 }
 
-// direct returns, for a Connect request, the Inject and Lease requests that would obtain the
-// upstream's credentials directly. Connecting makes use of those credentials, so a policy that
-// forbids one of these requests also forbids Connect. However, Connect does not require any policy
-// to permit them.
+// direct returns, for a Connect request, the Inject and Lease requests that would obtain the same
+// credentials without the proxy. For other actions, it returns nil. Connect is denied if a policy
+// forbids one of the returned requests. They need not be permitted.
 func (r Request) direct() (list []Request) {
 	if r.Action != Connect {
 		return nil
@@ -56,10 +56,9 @@ func (r Request) direct() (list []Request) {
 	return list
 }
 
-// coversConnect reports whether a rule that names no action in its scope also applies to the
-// Connect action. A permit statement with conditions applies only if it mentions upstreams
-// explicitly. Otherwise a condition that excludes one secret could be bypassed by connecting to an
-// upstream that uses that secret.
+// coversConnect reports whether a rule that names no action applies to the Connect action. A permit
+// with conditions applies only if it mentions upstreams. Its conditions might exclude a secret, and
+// Connect would then give access to that secret through an upstream.
 func (r *rule) coversConnect() bool {
 	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
 }

@@ -209,8 +209,8 @@ func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 	}
 }
 
-// checkEntity returns an error message if the entity's name is invalid, so that no such entity can
-// exist. Without this check, a policy with a typo would be accepted and never match.
+// checkEntity returns an error message if the entity's name is invalid. Without this check, a
+// policy with such a name would be accepted but never match.
 func checkEntity(uid types.EntityUID) string {
 	var err error
 	id := string(uid.ID)

@@ -174,8 +174,8 @@ func (r httpRule) allows(method, escapedPath string) bool {
 		if i == len(have) {
 			return false
 		}
-		// Servers disagree on whether %2F is a path separator, so a segment that contains it can be
-		// matched only by **.
+		// Only the wildcard ** may match a segment that contains %2F, because servers disagree on
+		// whether %2F separates segments.
 		segment, err := url.PathUnescape(have[i])
 		if err != nil || strings.Contains(segment, "/") || segment != w && (w != "*" || segment == "") {
 			return false
@@ -232,16 +232,16 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 			http.Error(w, "hizo: "+failure.Error(), status)
 		}),
 	}
-	// The listener has only one connection, so Serve returns as soon as it calls Accept again. That
-	// connection is still being served, so wait until it closes.
+	// Serve returns at its second Accept call, while the only connection is still being served.
+	// Wait until that connection closes.
 	_ = server.Serve(&oneConn{Conn: conn})
 	<-closed
 	return failure
 }
 
-// authenticate looks for the job's per-run password (Job.Pass) in the URL path and the headers. It
-// returns the path prefix that holds the password, if any, and the rest of the path. Both are
-// URL-escaped.
+// authenticate looks for the job's password (Job.Pass) in the URL path and the headers. If the
+// password is the first path segment, `root` is that segment with its leading slash. `path` is the
+// remaining path. Both are URL-escaped.
 func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok bool) {
 	path = r.URL.EscapedPath()
 	if job.Pass == "" {
@@ -286,9 +286,8 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
-		// The server may start or finish its response while the transport is still reading the
-		// job's request body. Tell net/http not to discard the rest of that body, and not to read
-		// another request from the connection.
+		// The request body is streamed, so the upstream server may respond before all of it has
+		// been read. Tell net/http not to discard the unread body, and not to reuse the connection.
 		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
 		w.Header().Set("Connection", "close")
 		out.Body = io.NopCloser(r.Body)
@@ -385,9 +384,8 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber returns a scrubber that masks the API key. With Basic authentication, it also masks the
-// base64 "user:key" string as a value of its own, because a server may encode that string again
-// when it echoes it.
+// scrubber returns a scrubber that masks the API key in responses. With Basic authentication, it
+// also masks the base64-encoded "user:key" string.
 func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 	if h.auth == "basic" {
 		return newScrubber(key.Reveal(), h.basic(user, key))
@@ -408,9 +406,9 @@ func (h *httpAPI) send(
 	// write that body to the log.
 	case http.MethodHead:
 		r.Close = true
-	// A server may ignore the body of these methods, and parse it as the start of the next request,
-	// which carries the API key (request smuggling). So do not reuse the connection after sending a
-	// body.
+	// Do not reuse the connection after sending a body with these methods. A server may ignore the
+	// body and parse it as the start of the next request (request smuggling), which could expose
+	// the API key.
 	case http.MethodGet, http.MethodDelete, http.MethodOptions:
 		r.Close = r.ContentLength != 0
 	}

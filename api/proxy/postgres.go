@@ -30,7 +30,8 @@ const (
 	pgSSLRequest    = 80877103
 	pgGSSRequest    = 80877104
 	pgMaxPacket     = 10000 // maximum bytes of a startup packet, as in the PostgreSQL server
-	// maximum bytes that the server may send during a login or a check; the driver buffers them all
+	// pgMaxLogin limits the bytes that the server may send during a login or Check, because the
+	// driver buffers all of them.
 	pgMaxLogin = 1 << 20
 	pgMaxName  = 63 // maximum bytes of a name; the server truncates longer names
 )
@@ -45,8 +46,8 @@ type postgres struct {
 	sessions    sync.Map      // maps pgCancelKey to *pgSession
 }
 
-// pgCancelKey is the key that a job must present to cancel a query. The proxy issues this key
-// itself, and never passes the PostgreSQL server's cancel key to the job.
+// pgCancelKey is the key that a job must present to cancel a query. The proxy generates it, so that
+// the job never learns the PostgreSQL server's own cancel key.
 type pgCancelKey struct {
 	pass, label string
 	key         [8]byte // the process ID, followed by four random bytes
@@ -260,8 +261,8 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	} else if !p.replication {
 		return nil, pgError{"42501", "the upstream does not allow replication"}
 	}
-	// Prefix the client's application_name with the job's label. Using the label only as a default
-	// would not work, because psql and many drivers always send their own name.
+	// Prefix application_name with the job's label, so that the label appears in the server's log
+	// even if the client sets its own name.
 	name := strings.TrimSpace(job.Label + " " + params["application_name"])
 	params["application_name"] = name[:min(len(name), pgMaxName)]
 	return params, nil
@@ -427,8 +428,8 @@ func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bo
 			s.awaited, s.unsynced = s.awaited+1, false
 		case 'P', 'B', 'E', 'D', 'C':
 			s.unsynced = true
-		// These are CopyDone and CopyFail. The server ignores a Sync that directly follows the
-		// Execute of a COPY, so stop expecting a ReadyForQuery for that Sync.
+		// CopyDone or CopyFail ends a COPY. If the client started the COPY with Execute and Sync,
+		// the server has ignored that Sync. Stop waiting for its ReadyForQuery response.
 		case 'c', 'f':
 			if s.recent == [2]byte{'E', 'S'} {
 				s.awaited, s.unsynced = max(0, s.awaited-1), true
@@ -464,7 +465,8 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 	return s.down.have > 0 || s.down.head[0] == 'D' || s.down.head[0] == 'd', err
 }
 
-// retire stops forwarding in both directions if the session has been idle since retire last ran.
+// retire stops forwarding in both directions if the session has been idle since the previous call.
+// It reports whether forwarding was stopped.
 func (s *pgSession) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -573,8 +575,8 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 		if err != nil {
 			return nil, err
 		}
-		// Set search_path explicitly. A job can change its database user's default search_path, and
-		// could use that to replace the system catalogs with its own tables.
+		// Set search_path explicitly. Otherwise a job could change the database user's default
+		// search_path, so that this query reads fake system catalogs.
 		results, err := conn.Exec(ctx, "SET LOCAL search_path = pg_catalog, pg_temp;"+pgRisks).ReadAll()
 		_ = conn.Close(ctx) // an error does not matter, because the results have been read
 		if err != nil || len(results) != 2 {
@@ -596,9 +598,9 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 		fact("A job can lock the broker out by changing the password, and can see and end other sessions of the same user. A lease role gives each run its own user.")), nil
 }
 
-// checkBypass tests whether a job could bypass the proxy. It tries to log in to the server
-// directly, without the client certificate, both with and without TLS. It needs no password: if
-// pg_hba.conf forbids the login, the server rejects it before asking for a password.
+// checkBypass tests whether a job could log in to the server without the proxy. It connects without
+// the client certificate, both with and without TLS. The test needs no password, because
+// pg_hba.conf rejects a client before the password prompt.
 func (p *postgres) checkBypass(ctx context.Context, c *pgconn.Config) Finding {
 	result := fact("From this host the server rejects the user without the broker's client certificate, so a password that a job sets is useless here.")
 	c.Password, c.RequireAuth = "", "none"

@@ -1,10 +1,10 @@
 // Package proxy implements the credential proxy's protocols. It logs in to a server on behalf of a
 // job and relays their traffic, so that the job uses a credential without ever seeing it.
 //
-// The job is untrusted, so only the options passed to New determine where the credential is sent.
-// The job authenticates to the proxy (the broker) with a "pass", which is a random password for one
-// run. The package knows nothing about the cluster or listeners. docs/connect-protocols.md lists
-// the options, and DESIGN.md explains how to add a protocol.
+// Jobs are untrusted, so only the options passed to New determine where the credential is sent. A
+// job authenticates to the proxy with a "pass", a random password that is valid for one run.
+// Messages call the proxy "the broker". docs/connect-protocols.md lists the options, and DESIGN.md
+// explains how to add a protocol.
 package proxy
 
 import (
@@ -67,12 +67,12 @@ func (j Job) acceptsPass(pass string) bool {
 
 // Source provides the credentials of an upstream.
 type Source interface {
-	// Acquire returns the credential for one session or request. It is called only after the job
-	// has passed all checks. If the `rejected` argument is not nil, the upstream server has
-	// rejected that credential, and Acquire looks for a newer one. The text of the error is shown
-	// to the job.
+	// Acquire returns the credential for one session or request of an authorized job. If the
+	// upstream server has rejected a credential, the proxy passes it as the `rejected` argument to
+	// ask for a newer one. Error messages are shown to the job.
 	Acquire(ctx context.Context, rejected *Credential) (*Credential, error)
-	// Rejected is called when the upstream server has rejected the refreshed credential too.
+	// Rejected is called when the upstream server has also rejected the newer credential from the
+	// second Acquire call.
 	Rejected()
 }
 
@@ -94,8 +94,8 @@ type Finding struct {
 func warning(format string, a ...any) Finding { return Finding{true, fmt.Sprintf(format, a...)} }
 func fact(format string, a ...any) Finding    { return Finding{false, fmt.Sprintf(format, a...)} }
 
-// loginTimeout is the time limit for each of the two logins of a session: from the job to the
-// proxy, and from the proxy to the upstream server.
+// loginTimeout limits the job's login to the proxy and, separately, the proxy's login to the
+// upstream server.
 const loginTimeout = 30 * time.Second
 
 var (

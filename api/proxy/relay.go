@@ -28,9 +28,9 @@ func (l *limitedReader) Read(b []byte) (int, error) {
 	return (*io.LimitedReader)(l).Read(b)
 }
 
-// joinedWrites wraps the network connection underneath a TLS connection. crypto/tls writes each 16
-// KiB record separately, and joinedWrites combines the records of a large write into one system
-// call. crypto/tls calls Write from one goroutine at a time.
+// joinedWrites wraps the network connection underneath a TLS connection. It combines the 16 KiB TLS
+// records of a large write into one system call. It needs no lock, because crypto/tls calls Write
+// from one goroutine at a time.
 type joinedWrites struct {
 	net.Conn
 	remaining atomic.Int64 // bytes that the current writeThrough call has yet to write
@@ -38,9 +38,9 @@ type joinedWrites struct {
 	filled    int
 }
 
-// writeThrough writes b to the TLS connection that wraps w. It makes w buffer its input until
-// len(b) bytes have arrived. TLS adds overhead to each record, so that count is always reached by
-// the last record, and nothing stays in the buffer.
+// writeThrough writes b to `above`, the TLS connection that wraps w. The resulting TLS records are
+// buffered in w until they total len(b) bytes. Encryption only adds bytes, so the last record
+// always flushes the buffer.
 func (w *joinedWrites) writeThrough(above io.Writer, b []byte) (int, error) {
 	w.remaining.Store(int64(min(len(b), len(bulkBuffer{}))))
 	return above.Write(b)
@@ -63,10 +63,8 @@ func (w *joinedWrites) Write(b []byte) (int, error) {
 	return len(b), err
 }
 
-// readAhead wraps the network connection underneath a TLS connection. crypto/tls returns one record
-// per Read, and databases write records of only 8 KiB. With readAhead, one system call reads many
-// records, and one system call forwards them. Only the reading goroutine accesses the fields that
-// readAhead adds to Conn.
+// readAhead wraps the network connection underneath a TLS connection. It reads many TLS records
+// with one system call. The fields other than joinedWrites are used only by the reading goroutine.
 type readAhead struct {
 	joinedWrites
 	bulk bool // if true, Read fetches more bytes than requested and buffers the excess
@@ -100,8 +98,8 @@ func (r *readAhead) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// readAvailable fills b with all data that has arrived at the TLS connection that wraps r. It
-// blocks only for the first byte.
+// readAvailable reads the data that has already arrived from `above`, the TLS connection that wraps
+// r. It blocks only for the first byte.
 func (r *readAhead) readAvailable(above io.Reader, b []byte) (int, error) {
 	r.bulk = len(b) > smallBuffer
 	n, err := above.Read(b)
@@ -115,10 +113,9 @@ func (r *readAhead) readAvailable(above io.Reader, b []byte) (int, error) {
 	return n, err
 }
 
-// withBatching wraps a write function to reduce wakeups during a long download. After a small
-// chunk, it pauses so that more data can accumulate. Without the pause, every 8 KiB would wake the
-// proxy and then the job, which slows down a server on the same machine. The end of a download is
-// delayed by at most one pause.
+// withBatching wraps a write function so that a long download is forwarded in larger chunks. After
+// a small chunk, it pauses to let more data accumulate. This saves CPU time, because the proxy and
+// the job wake up less often. The end of a download is delayed by at most one pause.
 func withBatching(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	const long, pause = 2 << 20, time.Millisecond
 	var passed int64

@@ -75,10 +75,9 @@ func (s scrubber) inName(name string) bool {
 // copy copies a stream and masks the secret value in it. The value must have no line break and at
 // most maxKey bytes.
 //
-// If the data read so far ends in an incomplete line, its last bytes are held back, because they
-// could be the start of the value. They are held back even if they do not resemble the value.
-// Otherwise, a job could make the server echo guesses, see which guesses are delayed, and so learn
-// the value byte by byte.
+// The last bytes of an incomplete line are held back until more data arrives, because they could be
+// the start of the secret. They are held back even if they do not resemble the secret. Otherwise a
+// job could have the server echo guesses, and the delay would reveal which guesses match.
 func (s scrubber) copy(write func([]byte) error, from io.Reader) error {
 	buffer := bulkBuffers.Get().(*bulkBuffer)
 	defer bulkBuffers.Put(buffer)

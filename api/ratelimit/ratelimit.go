@@ -24,7 +24,8 @@ type Config struct {
 	Self      limit.Rate // requests per principal for actions that need no permission
 	// denials per principal that get their own audit record; further denials are only counted
 	Denials   limit.Rate
-	Anonymous limit.LimiterConfig // unauthenticated requests
+	Logins    limit.Rate          // successful logins and job starts per principal
+	Anonymous limit.LimiterConfig // unauthenticated requests, including failed logins
 }
 
 // WithDefaults returns c with each zero value replaced by its default.
@@ -32,6 +33,8 @@ func (c Config) WithDefaults() Config {
 	c.Principal = cmp.Or(c.Principal, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
 	c.Self = cmp.Or(c.Self, limit.Rate{Every: 100 * time.Millisecond, Burst: 50})
 	c.Denials = cmp.Or(c.Denials, limit.Rate{Every: 200 * time.Millisecond, Burst: 50})
+	c.Logins.Every = cmp.Or(c.Logins.Every, 10*time.Millisecond)
+	c.Logins.Burst = cmp.Or(c.Logins.Burst, 20_000)
 	c.Anonymous.Address = cmp.Or(c.Anonymous.Address, limit.Rate{Every: 100 * time.Millisecond, Burst: 60})
 	return c
 }
@@ -89,12 +92,39 @@ func (l *Limiter) AllowUnauthenticated(addr netip.Addr) error {
 
 // AllowLogin counts a login attempt against the rate limits of the client's address and of the
 // account. The account may be empty. Call AllowLogin before any expensive verification.
-func (l *Limiter) AllowLogin(addr netip.Addr, account string) error {
+func (l *Limiter) AllowLogin(addr netip.Addr, account string) (*Login, error) {
 	v := l.logins.Allow(addr, account)
 	if account == "" { // many workloads may log in at once, so give each a different retry delay
 		v.RetryAfter = v.Backoff
 	}
-	return errorOf(v)
+	return &Login{limiter: l, charged: v}, errorOf(v)
+}
+
+// Login is a login attempt. It is rate limited as a failed login until Prove is called.
+type Login struct {
+	limiter *Limiter
+	charged limit.Verdict
+}
+
+// maxLoginBackoff caps the retry delay of a rate-limited login. Without a cap, the delay would grow
+// with every rejected attempt.
+const maxLoginBackoff = 30 * time.Second
+
+// Prove records that the login's credential is valid. The login then counts against the principal's
+// rate limit instead of the address's. It still counts against the account's limit on password
+// attempts. Call Prove at most once.
+func (l *Login) Prove(principal string, now time.Time) error {
+	l.limiter.logins.Refund(l.charged)
+	p := l.limiter.Principal(principal)
+	if p.logins.AllowN(now, 1) {
+		return nil
+	}
+	// Stagger the retry delays, so that the retries arrive at the allowed rate.
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	wait := min(max(0, p.lastRetry.Sub(now))+l.limiter.config.Logins.Every, maxLoginBackoff)
+	p.lastRetry = now.Add(wait)
+	return apierror.RateLimited(wait)
 }
 
 // AllowCeremony counts an attempt to initialize or unseal the cluster against the rate limit of the
@@ -127,7 +157,10 @@ func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 
 // Principal holds the rate limits of one user or workload. All its tokens share them.
 type Principal struct {
-	requests, self, denials *rate.Limiter
+	requests, self, denials, logins *rate.Limiter
+
+	mu        sync.Mutex
+	lastRetry time.Time // the latest retry time that was given to a rate-limited login
 }
 
 // Principal returns the limits of an authenticated principal, such as "user/alice".
@@ -141,6 +174,7 @@ func (l *Limiter) Principal(name string) *Principal {
 		}
 		p = &Principal{
 			requests: l.config.Principal.Limiter(), self: l.config.Self.Limiter(), denials: l.config.Denials.Limiter(),
+			logins: l.config.Logins.Limiter(),
 		}
 		l.principals[name] = p
 	}

@@ -30,8 +30,8 @@ type unauthenticatedLimits struct {
 	health      *limit.Slots // slots for health checks, with or without a token
 
 	cpu *limit.Budget // CPU budget for connections, bytes and calls
-	// passwords is the CPU budget for password hashing. It is separate from the budget above,
-	// because exceeding that budget closes the client's connection.
+	// passwords is the CPU budget for password hashing. Unlike exceeding the `cpu` budget,
+	// exceeding this budget does not close the client's connection.
 	passwords *limit.Budget
 }
 
@@ -58,25 +58,27 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 	return u.calls
 }
 
-// admission tracks the resources that one call holds. Every call starts with a slot in one of the
-// limits on concurrent calls. An unauthenticated call keeps that slot until it finishes or times
-// out. An authenticated call releases it once its request has arrived. If the call is a stream, it
-// then holds a stream slot until it ends.
+// admission tracks the resources that one call holds. Every call starts by taking a concurrency
+// slot. An unauthenticated call keeps the slot until it finishes or times out. An authenticated
+// call releases the slot once its request has arrived. Authenticated streams then count against a
+// separate limit on open streams.
 type admission struct {
 	client  limit.Client
 	bytes   *limit.Pool // memory pool for a large request and its decoded form
 	unread  *limit.Pool // memory pool for a response that the client is slow to read
 	streams *limit.Pool // pool of stream slots; nil if the call is not a stream
 	slot    *limit.Slot
+	turn    *turn // the connection's slot in the handshake queue; released when its first call finishes
 	cancel  context.CancelCauseFunc
 	stop    func(why string) func() // returns a function that cancels the call and counts the rejection
 	timer   *time.Timer             // cancels the call on timeout
-	// gRPC only: unregisters the context.AfterFunc that would release the slot when the call ends
+	// unwatch stops the automatic release of the slot at the end of the call. It is set only for
+	// gRPC.
 	unwatch func() bool
 
 	authenticated bool // the token was valid when the call began
 	health        bool // the call is a health check, which has no timeout
-	// the call is an init or unseal call; without a valid credential, such a call fails quickly
+	// ceremony is true for a call that initializes or unseals the cluster.
 	ceremony bool
 	timing   bool // the timer has been reset to Limits.UnauthenticatedCallTimeout
 
@@ -107,10 +109,12 @@ func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Cont
 	return ctx, err
 }
 
-// admit runs admission control on a call. It runs as soon as the headers arrive, because a client
-// may send headers and never send the request. If the call has to be aborted later, its context is
-// canceled and then the interrupt function is called. That function must not block. The caller must
-// call releaseSlot, and also finish if a handler has run.
+// admit runs admission control on a call. It runs when the headers arrive, because the request body
+// may never follow. The caller must later call admission.releaseSlot. If a handler has run, the
+// caller must also call admission.finish.
+//
+// If the call is aborted later, its context is canceled and the `interrupt` callback is called. The
+// callback must not block.
 func (s *Server) admit(
 	ctx context.Context, method string, md metadata.MD, interrupt func(),
 ) (context.Context, *admission, error) {
@@ -135,11 +139,13 @@ func (s *Server) admit(
 	a := &admission{
 		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
 		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health,
-		ceremony: slots == s.unauthenticated.ceremonies,
+		ceremony: slots == s.unauthenticated.ceremonies, turn: turnOf(ctx),
 	}
 	if m := s.rpcs[method]; m != nil && m.stream != nil || isLongPoll(method) {
 		a.streams = s.streams
+		a.turn.end()
 	}
+	a.turn.beginCall()
 	var ok bool
 	// Treat gRPC reflection streams as unauthenticated, so that they time out. Their handler never
 	// checks the token, so nothing else would end them.
@@ -194,6 +200,7 @@ func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Cli
 // finish releases the call's resources after its handler has returned. Releasing them when the
 // context ends would be too early, because a canceled handler may still be running.
 func (a *admission) finish() {
+	a.turn.end()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, slot := range a.held {
@@ -218,15 +225,15 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			// new clients evict calls to take their slots, so release the slot to protect this call
+			// release the slot, so that a new client cannot cancel this call by evicting it
 			a.slot.Release()
 		}
 	}
 	return nil
 }
 
-// tokenAccepted is called when a token that was unknown at admission turns out to be valid. That
-// happens if this node learned of the login only after the call began.
+// tokenAccepted treats a call as authenticated after it was admitted as unauthenticated. This is
+// needed if the token's login was replicated to this node only after the call began.
 func (s *Server) tokenAccepted(ctx context.Context) {
 	if a, ok := admissionOf(ctx); ok && !a.health {
 		s.knownNetworks.Add(gate.ClientAddr(ctx))
@@ -235,9 +242,8 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream takes one of the principal's stream slots, and arranges for the stream to be canceled
-// when the caller's token becomes invalid. That cancellation is a fallback: most handlers detect an
-// invalid token sooner and return a better error.
+// admitStream takes one of the principal's stream slots. It also cancels the stream when the
+// caller's token becomes invalid, in case the handler does not notice that itself.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil

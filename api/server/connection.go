@@ -2,7 +2,9 @@ package server
 
 import (
 	"context"
+	"errors"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -15,45 +17,73 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file limits the resources that a connection holds apart from its calls: the connection slot,
-// and unread responses. A call ends as soon as its response is queued for sending, but the response
-// still uses memory. If the client never reads it, only closing the connection frees that memory.
+// This file limits what a connection holds outside of its calls: a connection slot, and the memory
+// of responses that the client has not read. If the client never reads a response, only closing the
+// connection frees that memory.
 
-// clientListener wraps accepted connections so that a call can close its own connection.
-type clientListener struct {
-	net.Listener
-	s *Server
-}
-
-// Accept returns a connection that is closed after Limits.UnauthenticatedConnectionTimeout, unless
-// a client from its network has authenticated by then.
-func (l clientListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
+// newClientConn returns a connection that is closed after Limits.UnauthenticatedConnectionTimeout,
+// unless a client from its network has authenticated by then.
+func (s *Server) newClientConn(conn net.Conn) *clientConn {
 	c := &clientConn{Conn: conn}
 	c.open, c.end = context.WithCancel(context.Background())
-	timer := time.AfterFunc(l.s.limits.UnauthenticatedConnectionTimeout, func() {
-		if !l.s.knownNetworks.Has(limit.AddrOf(c.RemoteAddr())) {
-			_ = c.Close()
+	c.expiry = time.AfterFunc(s.limits.UnauthenticatedConnectionTimeout, func() {
+		if !s.knownNetworks.Has(limit.AddrOf(conn.RemoteAddr())) {
+			c.end()
+			_ = conn.Close()
 		}
 	})
-	context.AfterFunc(c.open, func() { timer.Stop() })
-	return c, nil
+	return c
 }
 
+// clientConn is a client's connection, which a call can close.
 type clientConn struct {
 	net.Conn
 	open context.Context // canceled by Close
 	end  context.CancelFunc
 	http bool // net/http serves this connection; set during the handshake
 
+	expiry *time.Timer
+	pace   pacer  // nil unless the client is a job
+	turn   *turn  // slot in the handshake queue; nil on the web port
+	hello  []byte // bytes of the TLS ClientHello that were read ahead; Read returns them first
+
 	mu      sync.Mutex
 	pending []pendingResponse // HTTP/2 responses that are not sent yet; holdUnread checks them periodically
 }
 
+func (c *clientConn) Read(p []byte) (int, error) {
+	if len(c.hello) == 0 {
+		n, err := c.Conn.Read(p)
+		// Throttle disconnects too, because a large batch of jobs may exit at once.
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			c.pace.wait()
+		}
+		return n, err
+	}
+	n := copy(p, c.hello)
+	if c.hello = c.hello[n:]; len(c.hello) == 0 {
+		c.hello = nil
+		c.pace.wait()
+	}
+	return n, nil
+}
+
+// turnOf returns the handshake queue slot of a call's connection, or nil.
+func turnOf(ctx context.Context) *turn {
+	if c, ok := ctx.Value(connKey{}).(*clientConn); ok {
+		return c.turn
+	}
+	if p, ok := peer.FromContext(ctx); ok {
+		if at, ok := p.LocalAddr.(connAddr); ok {
+			return at.conn.turn
+		}
+	}
+	return nil
+}
+
 func (c *clientConn) Close() error {
+	c.turn.end()
+	c.expiry.Stop()
 	c.end()
 	return c.Conn.Close()
 }
@@ -71,8 +101,8 @@ type connAddr struct {
 // memory limit for unread responses. Clients that read promptly are never affected by that limit.
 const unreadAfter = time.Second
 
-// outgoing is a response that is being sent. It acts as the mem.BufferPool of the response's
-// buffer, in order to learn when the response has been sent or dropped: gRPC then calls Put.
+// outgoing is a response that is being sent. It implements mem.BufferPool in order to learn when
+// gRPC has sent or dropped the response: gRPC then calls Put.
 type outgoing struct {
 	message proto.Message
 	call    *admission

@@ -22,9 +22,8 @@ const (
 	// elementSize is the memory reserved for each decoded element, in bytes.
 	elementSize = 512
 	// rawElementSize is the memory reserved for each element of a web form or a Vault API request,
-	// in bytes. It is less than elementSize, because most of those elements are never decoded. It
-	// must be small enough that a principal's memory quota admits any secret value up to
-	// Limits.Value.
+	// in bytes. It is less than elementSize, because most of those elements are never decoded. Keep
+	// it small enough that any secret up to Limits.Value fits in a principal's memory quota.
 	rawElementSize = 64
 	// maxHeaderLines limits the number of header lines in an HTTP request, so that their memory
 	// stays within callSize.
@@ -64,9 +63,8 @@ func reserveDecoded(ctx context.Context, size int) error {
 }
 
 // countProtoElements counts the list elements, map entries and nested messages in an encoded
-// message, and returns that count plus n. It does not allocate. It stops once the total exceeds
-// maxElements, which also bounds its recursion. It also stops at malformed input, as the decoder
-// would.
+// message, without allocating. It adds the count to n and returns the total. It stops at malformed
+// input, or once the total exceeds maxElements. That limit also bounds the recursion depth.
 func countProtoElements(n int, wire []byte, message protoreflect.MessageDescriptor) int {
 	for len(wire) > 0 && n <= maxElements {
 		number, kind, tagSize := protowire.ConsumeTag(wire)
@@ -93,7 +91,7 @@ func countProtoElements(n int, wire []byte, message protoreflect.MessageDescript
 			n = countProtoElements(n+1, content, field.Message())
 		case field.IsList() && field.Kind() != protoreflect.StringKind && field.Kind() != protoreflect.BytesKind:
 			n += max(1, len(content)) // packed numbers take at least one byte each
-		// the decoder allocates memory for each occurrence of such a field
+		// The decoder allocates memory for each occurrence of a repeated or oneof field.
 		case field.IsList(), field.ContainingOneof() != nil:
 			n++
 		}

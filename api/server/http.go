@@ -26,7 +26,8 @@ import (
 
 // route says how the requests to a path are served.
 type route struct {
-	// RPC method whose concurrency and size limits apply; if empty, the size limit is Limits.Small
+	// RPC method whose concurrency and size limits apply to this route. If it is empty, requests
+	// are limited to Limits.Small bytes.
 	method string
 	vault  bool // tokens and errors use the format of Vault's API
 	web    bool // the token is a cookie, and errors are plain text
@@ -40,8 +41,8 @@ func (s *Server) routeOf(r *http.Request) route {
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	// a path that starts with "//v1/" is rejected, but Vault clients need the error in Vault's
-	// format
+	// A path that starts with "//v1/" is invalid. Route it to the Vault API anyway, so that the
+	// error is in Vault's format.
 	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") {
 		return s.vaultRoute(path)
 	}
@@ -57,9 +58,9 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	defer x.release()
 	w.Header()["Cache-Control"] = []string{"no-store"}
 	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
-		// Close the connection to prevent request smuggling (RFC 9112, section 6.1). The request
-		// may have had both Transfer-Encoding and Content-Length headers, which net/http does not
-		// report. A proxy could then disagree with net/http about where the request ends.
+		// Close the connection to prevent request smuggling (RFC 9112, section 6.1). net/http does
+		// not report whether a request had both Transfer-Encoding and Content-Length. With both
+		// headers, a proxy and net/http could disagree about where the request ends.
 		w.Header().Set("Connection", "close")
 	}
 	if err := x.run(r, to); err != nil {
@@ -91,13 +92,12 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	}
 }
 
-// maxDiscarded is how many bytes of a rejected request's body are read and discarded. They count
-// against an unauthenticated client's CPU budget like any other bytes.
+// maxDiscarded is the maximum number of bytes that are read and discarded from the body of a
+// rejected request.
 const maxDiscarded = 32 << 20
 
 // exchange is one HTTP request and its response. It implements http.ResponseWriter, and buffers the
-// response until Flush or endStream is called. Only those two methods can block on a slow client.
-// They count the unsent bytes against the memory limit for unread responses.
+// response until Flush or endStream is called. Writes therefore never block on a slow client.
 type exchange struct {
 	w       http.ResponseWriter
 	s       *Server
@@ -106,7 +106,7 @@ type exchange struct {
 	arrived bool       // the whole request body has been read
 
 	mu      sync.Mutex
-	reading bool // readBody is running, so the interrupt method may use the ResponseWriter
+	reading bool // true while readBody is running; only then may interrupt() set a read deadline
 
 	status  int
 	pending []byte
@@ -114,8 +114,8 @@ type exchange struct {
 	err     error // error of the last Flush
 }
 
-// run admits the request, reads its body and calls the handler. If it fails and the handler has not
-// written an error response, it returns a gRPC status error, which the caller must write.
+// run admits the request, reads its body and calls the handler. If it returns an error, the caller
+// must send that gRPC status error to the client.
 func (x *exchange) run(r *http.Request, to route) (err error) {
 	s, begin := x.s, time.Now()
 	defer func() {
@@ -164,8 +164,8 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	if len(body) > callSize {
 		err = s.authenticateLarge(ctx, call, to.method)
 	}
-	// The Vault API handler decodes the body itself as JSON, and the web UI handler as a form.
-	// Reserve memory for that here.
+	// Reserve memory for decoding the body. The Vault API handler decodes it as JSON, and the web
+	// UI handler decodes it as a form.
 	if err == nil && to.vault {
 		err = reserveDecoded(ctx, countJSONElements(body)*rawElementSize)
 	} else if err == nil && to.web {
@@ -191,7 +191,7 @@ func (b rejectedBody) Read([]byte) (int, error) { return 0, b.err }
 // headers, including X-Forwarded-For, are ignored.
 var metadataHeaders = [...]struct{ header, key string }{
 	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID},
-	{"Hizo-Pipeline", hizov1.MetaPipeline},
+	{"Hizo-Attempt", hizov1.MetaAttempt}, {"Hizo-Pipeline", hizov1.MetaPipeline},
 	{"Hizo-Leader-Gone", hizov1.MetaLeaderGone}, {"Traceparent", "traceparent"},
 }
 
@@ -202,7 +202,7 @@ func metadataOf(h http.Header, vault bool) metadata.MD {
 			md[m.key] = values
 		}
 	}
-	// If the header is repeated, joining its values produces an invalid token. That is intended.
+	// A repeated X-Vault-Token header is deliberately joined into one invalid token.
 	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" {
 		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
 	}
@@ -227,7 +227,7 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 			err = context.Cause(ctx)
 		}
 	}()
-	// the call was canceled before x.reading was set, so interrupt would not unblock the read
+	// Do not start reading if the call is already canceled, because nothing would unblock the read.
 	if ctx.Err() != nil {
 		return nil, nil
 	}
@@ -343,9 +343,8 @@ func (x *exchange) writePending() {
 	x.pending = nil
 }
 
-// admitted returns the admission whose memory limit applies if the client does not read the
-// response. A request that was rejected has no admission, so it gets a placeholder with the limit
-// for unauthenticated clients.
+// admitted returns the request's admission state. A rejected request has none, so it gets a
+// placeholder with the memory limit for unauthenticated clients.
 func (x *exchange) admitted() *admission {
 	if x.call != nil {
 		return x.call
@@ -384,8 +383,8 @@ func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 //go:embed openapi.json
 var openAPI []byte
 
-// serveOpenAPI serves the OpenAPI document, which needs no login. Each kilobyte that is sent counts
-// against the client's CPU budget, as it does for gRPC reflection.
+// serveOpenAPI serves the OpenAPI document, which needs no login. Each kilobyte sent counts against
+// the client's CPU budget.
 func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// codec is a connect.Codec for all methods, in JSON or binary protobuf. Its Unmarshal only copies
-// the bytes, which are decoded later in the method's handler. That way, a malformed body gets a
-// Hizo error reason and is counted like any other error.
+// codec is a connect.Codec for JSON or binary protobuf. Unmarshal only copies the bytes, and the
+// method's handler decodes them later. A malformed body is therefore reported and counted like any
+// other API error.
 type codec struct{ json bool }
 
 // Name implements connect.Codec.

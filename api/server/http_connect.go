@@ -27,8 +27,9 @@ import (
 
 var errNoMethod = status.Error(codes.Unimplemented, "unknown method: GET /openapi.json lists all paths")
 
-// connectRoute returns the route of one method. The route also accepts the gRPC protocol, because
-// gRPC clients and proxies that offer both HTTP/1.1 and HTTP/2 are served by net/http.
+// connectRoute returns the route of one method. The route accepts both the Connect and the gRPC
+// protocol. gRPC requests arrive here if the client offers both HTTP/1.1 and HTTP/2 in the TLS
+// handshake.
 func (s *Server) connectRoute(m *rpc) route {
 	types := []string{"application/json", "application/proto", "application/grpc", "application/grpc+proto"}
 	if m.stream != nil {
@@ -108,10 +109,9 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 		}, options)
 }
 
-// abortIfOutcomeUnknown is for mutations that failed but may still have taken effect. It changes
-// their error code to Aborted, which is HTTP 409. The original code would be HTTP 500, which curl
-// and many libraries retry automatically. Such a retry lacks the request ID, so the mutation could
-// be applied twice.
+// abortIfOutcomeUnknown changes the error code to Aborted (HTTP 409) if a failed mutation may still
+// have taken effect. With HTTP 500, curl and many libraries would retry automatically, and could
+// apply the mutation twice.
 func abortIfOutcomeUnknown(err error) error {
 	st := status.Convert(err).Proto()
 	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {

@@ -40,9 +40,8 @@ func (l localConn) serviceContext(ctx context.Context, method string) (context.C
 	return metadata.NewIncomingContext(ctx, md), nil
 }
 
-// decoderFor returns a decode function for httpCall that gives the service a copy of the request.
-// The service must not get the caller's own message, because services wipe the secret values in
-// their requests.
+// decoderFor returns a function for httpCall.decode that gives the service a copy of the request. A
+// copy is needed because services wipe the secret values in their requests.
 func decoderFor(request any) func(context.Context, proto.Message) error {
 	b, err := proto.Marshal(request.(proto.Message))
 	return func(ctx context.Context, into proto.Message) error {

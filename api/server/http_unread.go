@@ -7,9 +7,8 @@ import (
 
 // This file bounds the memory of HTTP/2 responses that clients do not read.
 
-// pendingResponse is a response that net/http sends after the handler has returned. Nearly all such
-// responses are sent immediately, so one timer per connection is enough to detect those that are
-// not.
+// pendingResponse is an HTTP/2 response that net/http has yet to send after the handler has
+// returned.
 type pendingResponse struct {
 	ended <-chan bool // receives one value when the stream has ended
 	call  *admission
@@ -39,8 +38,8 @@ func (c *clientConn) trackResponse(a pendingResponse) {
 	c.pending = append(slices.DeleteFunc(c.pending, pendingResponse.isDone), a)
 }
 
-// holdUnread finds the responses that have been pending since it last ran, and counts them against
-// the memory limit for unread responses.
+// holdUnread runs periodically. Responses that were already pending at the previous run are counted
+// against the memory limit for unread responses.
 func (c *clientConn) holdUnread() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -36,9 +36,9 @@ type WebConfig struct {
 	// Handler returns the HTTP handler for all paths of the web UI. Requests reach that handler
 	// after admission control, with their bodies already in memory.
 	//
-	// The connection argument calls this node's unary and server-streaming gRPC methods in-process.
-	// Each call must use the context of the HTTP request that is being served. Only that context's
-	// outgoing metadata is passed to the method.
+	// Handler's argument is an in-process connection to this node's gRPC methods. Each call on that
+	// connection must use the context of the current HTTP request. The gRPC method sees only the
+	// context's outgoing metadata.
 	Handler func(grpc.ClientConnInterface) http.Handler
 }
 
@@ -77,13 +77,13 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 // several listeners.
 func (s *Server) ServeWeb(listener net.Listener) error {
 	defer context.AfterFunc(s.ctx, func() { _ = listener.Close() })()
-	bounded := s.limitListener(listener)
+	bounded := s.unauthenticated.connections.Listener(s.chargeListener(listener), s.countTooManyConnections)
 	for {
 		conn, err := bounded.Accept()
 		switch {
 		case err == nil:
 			go func() {
-				if !s.web.dispatch(conn.(*clientConn), s.limits.Handshake) {
+				if conn := s.newClientConn(conn); !s.web.dispatch(conn, s.limits.Handshake) {
 					_ = conn.Close()
 				}
 			}()
@@ -106,7 +106,8 @@ func (w *webPort) dispatch(conn *clientConn, handshake time.Duration) bool {
 		_, _, err := w.port.ServerHandshake(conn)
 		return errors.Is(err, credentials.ErrConnDispatched)
 	}
-	// plain HTTP is for local clients only, but another node may have forwarded a remote client
+	// Plain HTTP is for loopback clients only. Check the address, because another node may have
+	// forwarded this connection from a remote client.
 	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() {
 		return false
 	}

@@ -26,10 +26,9 @@ func servedWithoutLeader(method string) bool {
 	return !strings.HasPrefix(method, "/hizo.")
 }
 
-// waitForLeaderIfNeeded waits for a leader before a call's handler starts. Running the handler
-// first and retrying it after an election is not possible, because handlers may wipe their request.
-// If the wait times out, the handler runs and returns the "no leader" error. A sealed node does not
-// wait.
+// waitForLeaderIfNeeded waits for a leader before a call's handler starts. A handler may wipe its
+// request, so it cannot be retried after an election. If the wait times out, the handler runs and
+// returns the "no leader" error. A sealed node does not wait.
 func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	if servedWithoutLeader(method) || s.node.TermBegun() {
 		return
@@ -43,9 +42,8 @@ func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	s.awaitLeader(ctx)
 }
 
-// deadlineMargin is how long before its deadline a waiting call fails with "no leader". If the
-// deadline passed first, the client would see only a timeout, and could not tell that its change
-// was never attempted.
+// deadlineMargin is how long before the client's deadline a call stops waiting for a leader. The
+// client then gets a "no leader" error instead of a timeout, and so knows that nothing was changed.
 const deadlineMargin = 100 * time.Millisecond
 
 // awaitLeader waits, for at most Limits.Wait, until this node is the leader or knows the leader. It
@@ -78,6 +76,8 @@ func (s *Server) awaitLeader(ctx context.Context) {
 		}
 		select {
 		case <-changed:
+			// resume calls gradually, or the new leader would be overloaded and lose leadership
+			s.resumed.wait()
 		case <-limit:
 			return
 		case <-s.ctx.Done():

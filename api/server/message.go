@@ -111,18 +111,16 @@ func (s *Server) read(ctx context.Context, m any) error {
 	return nil
 }
 
-// authenticateLarge returns an error if the sender of a request larger than callSize is not
-// authenticated. All methods that accept such requests need a login, so the check can run before
-// the request is decoded. If admission control did not recognize the token, it is checked again
-// with WhoAmI. The token may still be valid, because this node may be a follower, or may have only
-// just learned of the login.
+// authenticateLarge rejects a request larger than callSize unless its sender is authenticated. All
+// methods that accept large requests need a login. If admission control did not recognize the
+// token, WhoAmI checks it again, because this node may not have known about a recent login.
 func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
 	if a.authenticated || !request.IsLarge(method) {
 		return nil
 	}
 	if p, ok := peer.FromContext(ctx); ok {
-		// Omit LocalAddr, which marks the WhoAmI call as in-process. Its response is never sent to
-		// the client.
+		// Omit LocalAddr, which turns off the tracking of unread responses. The WhoAmI response is
+		// never sent to the client.
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr})
 	}
 	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})

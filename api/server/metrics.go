@@ -26,10 +26,15 @@ type methodMetrics struct {
 	requests [codes.Unauthenticated + 1]atomic.Pointer[prometheus.Counter] // request counters by status code
 }
 
-func newMetrics(reg prometheus.Registerer, services map[string]grpc.ServiceInfo, connections func() int) *metrics {
+func newMetrics(
+	reg prometheus.Registerer, services map[string]grpc.ServiceInfo, connections, queued func() int,
+) *metrics {
 	f := promauto.With(reg)
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "hizo_connections", Help: "Open client connections."},
 		func() float64 { return float64(connections()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "hizo_connections_queued", Help: "Client connections that wait for their TLS handshake.",
+	}, func() float64 { return float64(queued()) })
 	durations := f.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "hizo_request_duration_seconds", Help: "Latency of unary client requests, by method.",
 		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},

@@ -62,6 +62,9 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return nil, nil, err
 	}
 	c, ok := raw.(*clientConn)
+	if ok {
+		c.turn.allow(turnIdle)
+	}
 	if !ok || !c.http {
 		return conn, tlsInfo(conn), nil
 	}
@@ -83,8 +86,8 @@ func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
 }
 
 // SetDeadline does nothing on a connection that net/http serves. gRPC calls SetDeadline to clear
-// the deadline after it hands a connection to net/http, which would cancel net/http's header
-// timeout. net/http is unaffected, because it uses only SetReadDeadline and SetWriteDeadline.
+// the deadline after the handshake, which would cancel net/http's header timeout. net/http is not
+// affected, because it calls only SetReadDeadline and SetWriteDeadline.
 func (c *clientConn) SetDeadline(t time.Time) error {
 	if c.http {
 		return nil
@@ -139,10 +142,9 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 		DisableGeneralOptionsHandler: true, // the "OPTIONS *" handler would bypass admission control
 		// Discard net/http's error log: an attacker could flood it, and its lines quote requests.
 		ErrorLog: log.New(io.Discard, "", 0),
-		// WriteTimeout covers the responses that net/http itself sends to malformed requests. They
-		// bypass the memory limit for unread responses, and in HTTP/2 each holds a goroutine until
-		// the client reads it. The handler below clears the deadline for all other requests,
-		// because it would cut off long-lived watch streams.
+		// WriteTimeout keeps a client from holding memory by not reading net/http's own responses
+		// to malformed requests. For all other requests, the handler below clears the deadline, so
+		// that watch streams can stay open.
 		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
@@ -151,8 +153,8 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			c, conn := unwrapConn(accepted)
-			// Leave LocalAddr unset, so that outgoingOf does not track the unread responses of this
-			// connection. The exchange type already tracks those of HTTP requests.
+			// Leave LocalAddr unset, which turns off gRPC's tracking of unread responses (see
+			// outgoingOf). HTTP requests have their own tracking.
 			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{
 				Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn),
 			})

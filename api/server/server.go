@@ -48,14 +48,14 @@ type Config struct {
 	// calls Register once.
 	Register func(grpc.ServiceRegistrar, Environment)
 
-	// Vault returns the handler of the Vault-compatible API, for the paths below /v1/. If Vault is
-	// nil, that API is disabled. The handler receives requests that have passed admission control,
-	// with their bodies in memory. If an unauthenticated client sends a large body, reading the
-	// body fails with a gRPC status error. The handler should return that error to the client.
+	// Vault returns the handler of the Vault-compatible API under /v1/. If Vault is nil, that API
+	// is disabled. Requests reach the handler after admission control, with their bodies in memory.
+	// If reading a body fails with a gRPC status error, the handler should return that error to the
+	// client.
 	//
-	// The connection argument calls this node's gRPC methods in-process. Each call needs the
-	// context of an admitted request. The call carries the context's outgoing metadata, plus the
-	// request's token if the metadata contains no token.
+	// Vault's argument is an in-process connection to this node's gRPC methods. Each call on that
+	// connection must use the context of the current HTTP request. The gRPC method sees the
+	// context's outgoing metadata, with the HTTP request's token as the default token.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil disables the web UI
@@ -87,6 +87,8 @@ type Server struct {
 	metrics         *metrics
 	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
+	resumed         pacer // paces the calls that have waited for a leader
+	queues          connQueues
 	grpc            *grpc.Server
 
 	// The following fields serve HTTP, and are read-only after New.
@@ -104,8 +106,7 @@ type Server struct {
 	// clients have separate pools.
 	unread, unauthenticatedUnread *limit.Pool
 
-	// Limits on the number of open streams and of concurrent web UI requests. Any web UI request
-	// may turn out to be a stream.
+	// Limits on the number of open streams and of concurrent web UI requests.
 	streams, webRequests *limit.Pool
 
 	ctx  context.Context // canceled by Shutdown to end open streams and background work
@@ -139,6 +140,8 @@ func New(c Config) *Server {
 		webRequests:             limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
+	s.resumed = newPacer()
+	s.queues = newConnQueues(&s.limits, s.knownNetworks)
 	s.gate = gate.New(gate.Config{
 		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics,
 		KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
@@ -159,7 +162,7 @@ func New(c Config) *Server {
 		Federation: s.federation, KnownNetworks: s.knownNetworks, PasswordBudget: s.unauthenticated.passwords,
 	})
 	reflection.Register(r)
-	s.metrics = newMetrics(c.Metrics, s.grpc.GetServiceInfo(), s.unauthenticated.connections.Used)
+	s.metrics = newMetrics(c.Metrics, s.grpc.GetServiceInfo(), s.unauthenticated.connections.Used, s.queues.length)
 	if c.Vault != nil {
 		s.vault = c.Vault(localConn{s})
 	}
@@ -175,21 +178,18 @@ func New(c Config) *Server {
 // Serve serves clients on listener until Shutdown. It may be called for several listeners, which
 // then share the same limits.
 func (s *Server) Serve(listener net.Listener) error {
-	if err := s.grpc.Serve(s.limitListener(listener)); !errors.Is(err, grpc.ErrServerStopped) {
+	if err := s.grpc.Serve(s.newQueuedListener(s.chargeListener(listener))); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil
 }
 
-// limitListener wraps a listener to enforce the connection limit and the CPU budget.
-func (s *Server) limitListener(listener net.Listener) clientListener {
-	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) {
+// chargeListener wraps a listener so that each new connection counts against the CPU budget of the
+// client's network. Networks with a recent login are exempt.
+func (s *Server) chargeListener(listener net.Listener) net.Listener {
+	return s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRejected(addr, "", gate.CPUBudgetExceeded)
 	})
-	bounded := s.unauthenticated.connections.Listener(listener, func(addr netip.Addr) {
-		s.gate.CountRejected(addr, "", gate.TooManyConnections)
-	})
-	return clientListener{bounded, s}
 }
 
 // Shutdown cancels open streams, writes the pending counts of rejected calls to the audit log, and

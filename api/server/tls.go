@@ -10,8 +10,8 @@ import (
 )
 
 // tlsConfig returns a TLS 1.3 configuration that serves the node's current certificate. A client
-// certificate is optional, and grants nothing by itself. The client must still call
-// LoginCertificate, which looks up the owner of the certificate's key.
+// certificate is optional, and does not authenticate calls by itself. The client must first call
+// LoginCertificate.
 func (s *Server) tlsConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -25,10 +25,9 @@ func (s *Server) tlsConfig() *tls.Config {
 	}
 }
 
-// verifyClient accepts the client certificates that can be used to log in: those of the cluster's
-// own CA, and X.509-SVIDs of a known trust domain. It does not verify an SVID's chain, because a
-// follower or a sealed node cannot check that its stored trust bundle is authentic. The leader
-// verifies the chain at login.
+// verifyClient accepts client certificates from the cluster's own CA, and X.509-SVIDs of a known
+// trust domain. An SVID's chain is verified later, by the leader at login. A follower or a sealed
+// node cannot do that, because it cannot authenticate its stored trust bundle.
 func (s *Server) verifyClient(c tls.ConnectionState) error {
 	if len(c.PeerCertificates) == 0 {
 		return nil

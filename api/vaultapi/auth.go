@@ -135,7 +135,9 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 		return nil, err
 	}
 	token := wire.TokenOf(r.http)
-	if !self { // act as the token in the body; safe, because anyone who knows a token can use it
+	// The request targets the token in its body, so authenticate with that token. This grants
+	// nothing new, because the caller already knows the token.
+	if !self {
 		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 			return nil, err
 		}

@@ -61,8 +61,8 @@ func toVaultError(err error) *wire.Error {
 		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
 			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
 		}
-	// A 503 makes clients retry. That is safe here, because this error only reaches this point for
-	// reads and logins. For writes, mutate has already replaced it.
+	// Clients retry after a 503. That is safe here, because only reads and logins reach this case.
+	// For writes, the `mutate` function has already replaced the error.
 	case reason == hizov1.ReasonUnknownOutcome:
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
@@ -74,8 +74,8 @@ func toVaultError(err error) *wire.Error {
 	return e
 }
 
-// How often, and after what pause, mutate retries a write whose outcome is unknown. Each attempt
-// also waits for a leader.
+// The number of times that the `mutate` function retries a write whose outcome is unknown, and the
+// pause between attempts.
 const (
 	maxRetries = 3
 	retryPause = 100 * time.Millisecond

@@ -22,7 +22,8 @@ const (
 	maxKeyBytes = 2 << 20 // total length of the keys' full paths; same as the gRPC response size limit
 )
 
-// jobHint is appended to the error when the caller lacks the reveal permission to read a secret.
+// jobHint is appended to the error when a read is denied because the caller lacks the "reveal"
+// permission.
 const jobHint = "a job gets its values from `hizo agent`, which serves this API too, or from `hizo run`"
 
 // kv serves the paths of Vault's key/value secrets engine, version 2.

@@ -64,8 +64,8 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 	return err
 }
 
-// checkSettings rejects settings that Hizo does not implement, if ignoring them could lose or
-// expose data. It returns a note for the audit record, which says whether max_versions was ignored.
+// checkSettings rejects unsupported KV settings if ignoring them could lose or expose data. If
+// max_versions is ignored, the returned note says so for the audit record.
 func checkSettings(body object) (note string, err error) {
 	var most uint32
 	if value := body["max_versions"]; !isNull(value) {

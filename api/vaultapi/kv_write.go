@@ -19,7 +19,8 @@ import (
 type write struct {
 	data object
 	cas  *uint32
-	// lets the server recognize a retried check-and-set write; derived from the caller's token
+	// retryKey is derived from the caller's token. The server uses it to recognize a retried
+	// check-and-set write.
 	retryKey string
 }
 
@@ -43,9 +44,9 @@ func parseWrite(r request) (w write, _ error) {
 	return w, err
 }
 
-// fieldsOf converts JSON members to secret fields. A string becomes its text, null becomes an empty
-// value, and anything else becomes its JSON text. jsonFields names the fields that were not
-// strings. It is sorted, so that a retried write yields an identical request.
+// fieldsOf converts the members of a JSON object to secret fields. Strings are unquoted, null
+// becomes empty, and other values stay as JSON text. jsonFields names the non-string fields. It is
+// sorted, so that a retried write yields an identical request.
 func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 	fields = make(map[string][]byte, len(data))
 	for field, value := range data {
@@ -111,9 +112,9 @@ func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wi
 		"the secret kept changing, and the patch was not applied: try again")
 }
 
-// updateFor converts a merge patch to an UpdateRequest. If the patch sets a field to a JSON object,
-// that object must be merged with the field's old value. Only in that case does updateFor read the
-// secret, with an audited Reveal call.
+// updateFor converts a merge patch to an UpdateRequest. It reads the current secret (an audited
+// Reveal call) only if the patch sets a field to a JSON object, which must be merged with the old
+// value.
 func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_ *hizov1.UpdateRequest, err error) {
 	req := &hizov1.UpdateRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, Lenient: true}
 	set := object{}
@@ -130,9 +131,9 @@ func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_
 			}
 			if w.cas == nil {
 				req.Cas = new(old.GetVersion())
-				// The client expects a version newer than the one just read. If that version were
-				// created before this write, the write would succeed with a merge based on stale
-				// data.
+				// The client expects a newer version than the one just read. Fail now: a concurrent
+				// write could create the expected version, and a merge based on stale data would
+				// then pass the check-and-set.
 			} else if *w.cas > old.GetVersion() {
 				return nil, wire.Invalid("check-and-set parameter did not match the current version")
 			}

@@ -58,9 +58,8 @@ func newTreeDecoder(text []byte) treeDecoder {
 	return treeDecoder{json.NewDecoder(bytes.NewReader(text)), text}
 }
 
-// decode returns the next value: a tree for an object, and otherwise a json.RawMessage. If patch is
-// not nil, a nested object is decoded only if patch has an object at the same position. Other
-// nested objects stay raw.
+// decode returns the next value: a tree for an object, and otherwise a json.RawMessage. If `patch`
+// is not nil, decode expands only the nested objects that are also objects in `patch`.
 func (d treeDecoder) decode(patch tree) any {
 	if next := bytes.TrimLeft(d.text[d.InputOffset():], ": \t\r\n"); !bytes.HasPrefix(next, []byte("{")) {
 		return d.decodeRaw()

@@ -31,7 +31,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
 	if localAddr(ctx).Network() == transport.ForwardedNetwork {
-		s.Standby = true // the client connected to a follower, which forwarded the connection here
+		s.Standby = true // the client is connected to a follower, which forwards its requests to this node
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {
 		s.Leader = "https://" + addr

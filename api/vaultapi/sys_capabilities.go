@@ -26,8 +26,8 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 	"config":   {policy.List: {"read", "update"}},
 }
 
-// permissions returns the caller's permissions by resource, omitting resources on which it has
-// none.
+// permissions returns the caller's permissions, keyed by resource. Resources for which the caller
+// has no permission are omitted.
 func (h *handler) permissions(
 	ctx context.Context, resources []string,
 ) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
@@ -99,8 +99,8 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 	return nil
 }
 
-// mayUse reports whether the caller has any permission on the vault, on some secret in it, or on
-// the secret that VAULT/PATH or VAULT/data/PATH names.
+// mayUse reports whether the caller has any permission on a vault or on one of its secrets. apiPath
+// has the form VAULT, VAULT/PATH or VAULT/data/PATH.
 func (h *handler) mayUse(ctx context.Context, apiPath string) (bool, error) {
 	vault, path, _ := strings.Cut(apiPath, "/")
 	_, resources := resourcesOf(apiPath)

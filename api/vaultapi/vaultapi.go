@@ -2,9 +2,8 @@
 // Hizo's gRPC services. It is stateless, and leaves authorization, auditing and limits to those
 // services. docs/vault.md lists the paths.
 //
-// Standard Vault clients retry a write after any 5xx response. They send no request ID, so a retry
-// could apply the write twice. A write that may have taken effect therefore never gets a 5xx (see
-// mutate).
+// The package never responds with a 5xx to a write that may have taken effect. Vault clients retry
+// after any 5xx and send no request ID, so the write could be applied twice.
 package vaultapi
 
 import (
@@ -23,10 +22,9 @@ import (
 type Options struct {
 	// JWTMounts are additional mount names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect reports whether a follower should redirect requests that arrive at the given local
-	// address. If so, the follower responds with a 307 to the leader, and otherwise with a 503.
-	// Redirects are meant for ports that do not forward connections to the leader. If Redirect is
-	// nil, followers never redirect.
+	// Redirect reports whether a follower responds with a 307 to the leader, instead of a 503, to
+	// requests on the given local address. Use it for ports that do not forward connections to the
+	// leader. If Redirect is nil, followers never redirect.
 	Redirect func(at net.Addr) bool
 }
 
@@ -34,8 +32,8 @@ type Options struct {
 func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
 
 // New returns the handler for the paths below /v1/. The handler passes each HTTP request's context
-// to its RPCs on conn, and conn must use that context to act on behalf of the HTTP client. The
-// caller must limit the size of request bodies and the time to read them.
+// to its RPCs, and conn must use that context to act as the HTTP client. The caller must limit the
+// size and the read time of request bodies.
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
@@ -71,8 +69,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	vaultErr := toVaultError(err)
 	if vaultErr.Status == http.StatusServiceUnavailable || vaultErr.Status == http.StatusConflict {
-		// Make the client reconnect. The existing connection would keep going to the same node,
-		// while a new connection is forwarded to the current leader.
+		// Make the client reconnect, because only new connections are forwarded to the current
+		// leader.
 		w.Header().Set("Connection", "close")
 	}
 	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil &&

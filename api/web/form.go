@@ -22,12 +22,12 @@ type outcome struct {
 	Block   string // a template to render next to the form
 	Data    any    // data for the Block template
 	Value   string // secret value; sent only to the page's script, which shows it for 30 seconds
-	// WebAuthn ceremony that the script must run; it then resubmits the form with the result
+	// Ceremony is a passkey prompt that the page's script must run before it resubmits the form.
 	Ceremony *ceremony
 }
 
-// ceremony is a WebAuthn ceremony for the browser to run. Exactly one field is set, to the options
-// in their JSON form (WebAuthn Level 3, sections 5.1.8 and 5.1.9).
+// ceremony is a WebAuthn operation for the browser to run. Exactly one field is set. It holds the
+// operation's options in JSON form (WebAuthn Level 3, sections 5.1.8 and 5.1.9).
 type ceremony struct {
 	Get    any `json:"get,omitempty"`
 	Create any `json:"create,omitempty"`
@@ -100,8 +100,7 @@ func (r *request) replyWith(out outcome) error {
 type outcomeView struct {
 	Message string
 	Block   template.HTML
-	// whether the result is left out because it is a secret, which must not appear in the page
-	// source
+	// Withheld is true if the result is a secret, which must not appear in the page source.
 	Withheld bool
 	Back     string
 }

@@ -32,10 +32,11 @@ type identityView struct {
 
 	Given    []givenValue
 	GivenErr error
-	Partial  bool            // whether Given may be incomplete
+	Partial  bool            // whether the list in the Given field may be incomplete
 	Rotate   []exposedSecret // secrets that the identity received and that a rotation can still invalidate
 	Replace  []string        // secrets that the identity received and that must be replaced manually
-	// secrets that were rotated after the identity received them, unless also in Rotate
+	// Rotated lists the secrets that were rotated after the identity received them. It excludes the
+	// secrets in the Rotate field.
 	Rotated []string
 }
 
@@ -49,9 +50,9 @@ type exposedSecret struct {
 	Rotation *hizov1.Rotation // nil if the rotation was not loaded
 }
 
-// Begun reports whether the secret's rotation is in progress or has failed. After an identity has
-// been disabled, the form preselects only these secrets for rotation. That way, resubmitting the
-// form does not rotate secrets that the user deselected the first time.
+// Begun reports whether the secret's rotation is in progress or has failed. For a disabled
+// identity, the form preselects only these secrets, so that resubmitting it does not start unwanted
+// rotations.
 func (s exposedSecret) Begun() bool {
 	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
 }
@@ -121,8 +122,7 @@ func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatReque
 }
 
 // stopIdentity disables an identity and rotates the selected secrets. It uses a single RPC, so that
-// the user signs with their passkey only once. The screen reads the progress from the cluster's
-// state, so every viewer sees the same progress, even after a failover.
+// the user signs with their passkey only once.
 func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]

@@ -18,8 +18,8 @@ const (
 	// maxPause is how often an open screen is rendered again if the store does not change. This
 	// detects changes outside the replicated state, such as a node becoming unreachable.
 	maxPause = 3 * time.Second
-	// backoffFactor limits the load from slow screens. The pause after a render is this many times
-	// as long as the render took, including its time in the queue.
+	// backoffFactor limits the load from slow screens. The pause after a render is backoffFactor
+	// times as long as the render took, including any wait for a render slot.
 	backoffFactor = 20
 	maxBackoff    = 10 * time.Second // upper limit of the pause computed with backoffFactor
 	heartbeat     = 10 * time.Second // keepalive interval; the script reconnects if a stream is idle for much longer
@@ -37,10 +37,9 @@ type liveScreen struct {
 	sent    time.Time
 }
 
-// stream sends the live parts of a screen as server-sent events. It first sends all parts, and then
-// only those that change. The whole stream has one audit record. It stops when the session expires
-// or is revoked, when the user loses permission to view the screen, or when this node loses
-// leadership.
+// stream sends a screen's live parts as server-sent events: first all parts, then only those that
+// change. The stream is audited once. It closes when the session becomes invalid, the user loses
+// permission, or this node loses leadership.
 func (r *request) stream(s screen) error {
 	if !s.live {
 		return errNoPage
@@ -91,9 +90,8 @@ func (r *request) streamUpdates(s *liveScreen) error {
 	}
 }
 
-// onOwnStack runs f in a new goroutine and waits for it. Evaluating policies and rendering
-// templates grows a goroutine's stack. Doing that in a short-lived goroutine keeps the long-lived
-// goroutine of each open screen small.
+// onOwnStack runs f in a new goroutine and waits for it. This keeps the caller's long-lived
+// goroutine small, because any stack growth caused by f happens in the temporary goroutine.
 func onOwnStack[T any](f func() (T, error)) (out T, err error) {
 	panicked := make(chan any)
 	go func() {

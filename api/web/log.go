@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -132,6 +133,8 @@ func sequenceOf(r *request, field string) (uint64, error) {
 
 type recordView struct {
 	Record logRecord
+	// additional actions logged with this record, such as each secret given to a starting job
+	Parts []audit.Part
 	// proof that the record is in the audit log, as JSON; empty until a signed checkpoint covers
 	// the record
 	Proof string
@@ -161,8 +164,12 @@ func proveRecord(r *request) (recordView, error) {
 	if err != nil {
 		return recordView{}, err
 	}
+	leaf, err := audit.ParseLeaf(proof.Leaf)
+	if err != nil {
+		return recordView{}, err
+	}
 	text, err := protojson.Marshal(proof)
-	return recordView{Record: logRecord{proof.Record}, Proof: string(text)}, err
+	return recordView{Record: logRecord{proof.Record}, Parts: leaf.Parts, Proof: string(text)}, err
 }
 
 // unprovenRecord loads an audit record that is too new to be covered by a signed checkpoint.
@@ -174,11 +181,20 @@ func unprovenRecord(r *request, proveErr error) (recordView, error) {
 	if len(found.GetRecords()) == 0 {
 		return recordView{}, cmp.Or(err, proveErr)
 	}
+	// Search returns the record's additional actions (its parts) before the record. Reverse the
+	// order to put the record first.
+	slices.Reverse(found.Records)
 	record := logRecord{found.Records[0]}
 	if record.Sequence != sequence {
 		return recordView{}, invalid("The log has no such record yet. Choose a record in the log.")
 	}
-	return recordView{Record: record, Next: record.Unix() + checkpointEvery + 1}, nil
+	v := recordView{Record: record, Next: record.Unix() + checkpointEvery + 1}
+	for _, p := range found.Records[1:] {
+		v.Parts = append(v.Parts, audit.Part{
+			Action: p.Action, Resource: p.Resource, Version: p.Version, Detail: p.Detail,
+		})
+	}
+	return v, nil
 }
 
 // download starts a response that the browser saves as a file.

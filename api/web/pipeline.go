@@ -30,7 +30,7 @@ type pipelineView struct {
 	Engineer bool
 
 	// Asked holds the values that prefill the form for granting access. They come from the query
-	// parameters of a link created by the Ask method.
+	// parameters of an access request link.
 	Asked struct{ Variable, Reference, User string }
 }
 
@@ -50,9 +50,8 @@ func loadPipeline(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	// Anyone can craft a link that prefills the form, so accept only a single reference or variable
-	// name. Text with embedded references is ignored, because it could hide a second reference from
-	// the user who approves the form.
+	// Anyone can craft this link, so prefill the form only with exactly one secret reference or
+	// variable name. Longer text could hide a second reference from the approving user.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(
@@ -101,9 +100,9 @@ func (v *pipelineView) EncryptCommand(variable string) string {
 		"--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
-// pipelineDeclare adds an encrypted variable to a pipeline. A new variable name requires the
-// pipeline.grant permission. A PipelineOwner lacks that permission, and is shown a link to send to
-// a SecurityEngineer instead.
+// pipelineDeclare adds an encrypted variable to a pipeline. Adding a new name requires the
+// pipeline.grant permission. A user without that permission is shown a link for requesting the
+// change from a SecurityEngineer.
 func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 	v := newPipelineView(r, p)
 	v.Asked.Variable = r.get("variable")

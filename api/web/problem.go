@@ -16,7 +16,7 @@ var (
 	errNoSession = apierror.New(hizov1.ReasonUnauthenticated)
 )
 
-// invalid returns an error for bad user input. text should say how to correct it.
+// invalid returns an error for bad user input. The message should say how to correct the input.
 func invalid(text string) error { return apierror.Newf(hizov1.ReasonInvalid, "%s", text) }
 
 // statusOf converts err to a status that is safe to show. The text of an unknown error is left out.
@@ -71,8 +71,8 @@ type problemView struct {
 // fail writes an error response.
 func (r *request) fail(err error) {
 	if isTransient(err) {
-		// Make the browser reconnect. The existing connection would keep going to the same node,
-		// while a new connection is forwarded to the current leader.
+		// Make the browser reconnect, because only new connections are forwarded to the current
+		// leader.
 		r.w.Header().Set("Connection", "close")
 	}
 	if _, fromService := status.FromError(err); !fromService && reasonOf(err) == hizov1.ReasonInternal {

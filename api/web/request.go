@@ -28,9 +28,8 @@ type request struct {
 	// whether this is an automatic update of an open screen, rather than a user action
 	live bool
 
-	// unattended is true if the request may not come from a user action, and so must not extend the
-	// session. Requests for public pages count as unattended, because another site can trigger
-	// them.
+	// unattended is true if the user may not have initiated the request, as with live updates and
+	// public pages. An unattended request does not extend the session.
 	unattended bool
 }
 
@@ -44,8 +43,8 @@ func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request,
 	}
 	r.live = in.Method == http.MethodGet && in.Header.Get("Accept") == "text/event-stream"
 	md := r.credentials()
-	// Read the request ID only from a POST body. Every mutation needs a request ID, so a GET
-	// request can never change anything.
+	// Accept the request ID only from a POST body. Mutating RPCs require a request ID, so this
+	// prevents GET requests from changing anything.
 	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil {
 		r.id = id
 		md.Set(hizov1.MetaRequestID, id.String())

@@ -119,8 +119,8 @@ type secretStep struct {
 	Done, Current bool
 }
 
-// Steps returns the progress of the running rotation attempt. If no attempt is running, it returns
-// the progress of the last attempt, provided that it finished.
+// Steps returns the progress of the running rotation attempt. If none is running, it describes the
+// last attempt, provided that attempt finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
 		{stage: "requested", Text: "Generate a value"}, {
@@ -137,8 +137,8 @@ func (v *secretView) Steps() []secretStep {
 	return steps
 }
 
-// Moved reports how many of the secret's consumers are active (Alive), and how many of those use
-// the current version (Current).
+// Moved counts the secret's active consumers (n.Alive), and the active consumers that use the
+// current version (n.Current).
 func (v *secretView) Moved() (n struct{ Current, Alive int }) {
 	for _, c := range v.Consumers.GetConsumers() {
 		if !c.Stale {

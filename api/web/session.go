@@ -16,9 +16,8 @@ func (h *handler) sessionRoutes() {
 	h.action("/logout", action{do: logOut, public: true})
 }
 
-// session returns the token in the session cookie, or "". It ignores the cookie in cross-origin
-// requests, because SameSite does not stop browsers from sending the cookie with requests from
-// sibling subdomains.
+// session returns the token in the session cookie, or "". It returns "" for cross-origin requests.
+// SameSite alone is not enough, because it still allows requests from sibling subdomains.
 func (r *request) session() string {
 	c, err := r.Cookie(sessionCookie)
 	if err != nil || isCrossOrigin(r.Request) {

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// cookie name prefix; the OAuth state is appended, so each tab has its own cookie
+	// ssoCookie is a cookie name prefix. The OAuth state is appended, so that each login attempt
+	// has its own cookie.
 	ssoCookie     = "__Host-sso-"
 	ssoLinkCookie = "__Host-link" // cookie that passes a one-time link's code from /sso/bind to /sso/start
 	// maxSSOCookies limits the unfinished logins per browser, because each one has a cookie that is
@@ -23,8 +24,8 @@ func (h *handler) ssoRoutes() {
 	h.handleRaw("GET /sso/start", startSSO)
 	h.handleRaw("GET /sso/callback", finishSSO)
 	h.action("/sso/bind", action{do: bindSSO, public: true})
-	// The Content Security Policy blocks a form submission that redirects to another site, such as
-	// the identity provider. The form therefore leads to this page, which starts a new navigation.
+	// The Content Security Policy blocks forms that redirect to another site, such as the identity
+	// provider. The SSO form therefore goes to this intermediate page, which navigates onward.
 	h.handleRaw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
 		if isCrossOrigin(r.Request) {
 			return r.navigateTo("/login")
@@ -101,7 +102,7 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{
 		Ticket: c.Value, State: state, Code: r.get("code"),
 	})
-	if isTransient(err) { // a retry could fail, since the single-use authorization code may already be used
+	if isTransient(err) { // do not offer a retry: the single-use authorization code may already be spent
 		w.Header().Set("Connection", "close")
 		return invalid("The cluster could not finish this login. Log in again.")
 	}

@@ -33,7 +33,8 @@ func treeOf(n *html.Node) []any {
 		attributes[a.Key] = a.Val
 	}
 	if attributes["name"] == requestField {
-		// would make every render look changed; the script generates its own request ID
+		// Drop the request ID, which would make every render look changed. The script generates its
+		// own.
 		delete(attributes, "value")
 	}
 	return append([]any{n.Data, attributes}, childrenOf(n)...)

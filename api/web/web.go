@@ -1,9 +1,9 @@
 // Package web is Hizo's web UI. It renders the responses of the gRPC services, and turns forms into
 // RPCs. It is stateless, and leaves authorization, auditing and limits to those services.
 //
-// A node may fail at any moment, and the browser can then retry at another node. This works because
-// the session token is valid on every node, each form has a request ID that deduplicates retries,
-// and a live stream begins with the screen's whole state. See DESIGN.md.
+// If a node fails, the browser can retry at another node. Session tokens are valid on every node,
+// request IDs deduplicate form submissions, and live update streams start with the full state. See
+// DESIGN.md.
 package web
 
 import (
@@ -50,13 +50,13 @@ type handler struct {
 	templates *template.Template
 	screens   map[string]screen // keyed by URL path
 	renders   chan struct{}     // semaphore for rendering live screens
-	// like renders, but for screens without a login, so that they cannot delay logged-in users
+	// publicRenders is a separate semaphore for screens that need no login, so that anonymous
+	// visitors cannot delay logged-in users.
 	publicRenders chan struct{}
 }
 
-// New returns the handler of the web UI. The handler passes each HTTP request's context to its RPCs
-// on conn. conn must use that context to act on behalf of the HTTP client, and must preserve the
-// context's values.
+// New returns the handler of the web UI. The handler passes each HTTP request's context to its
+// RPCs. conn must act as that request's HTTP client, and must preserve the context's values.
 func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{

@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/regions"
 	"github.com/hizo/hizo/chaos/bench/sizing"
 	"github.com/hizo/hizo/chaos/bench/soak"
+	"github.com/hizo/hizo/chaos/bench/starts"
 	"github.com/hizo/hizo/chaos/bench/throughput"
 )
 
@@ -29,6 +30,7 @@ type scenario struct {
 }
 
 var scenarios = []scenario{
+	{"starts", "job starts, alone and in bursts, compared with Vault and an older build", starts.Run},
 	{"throughput", "throughput and latency, compared with etcd, OpenBao and other builds", throughput.Run},
 	{"http", "CPU time per reveal: HTTP against gRPC, and against an older build", throughput.RunHTTP},
 	{"failover", "write unavailability when the leader fails or changes", failover.Run},

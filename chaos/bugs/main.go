@@ -1,7 +1,6 @@
-// Command bugs checks that the chaos runs can detect bugs (`make e2e SUITE=planted-bugs`). It
-// builds Hizo with one planted bug at a time, and checks that a run or a test finds the bug. The
-// bugs are in table.go, and explained in ../BUGS.md. Each bug is a source edit that only this build
-// sees (go build -overlay).
+// Command bugs checks that the chaos tests can detect bugs. It builds Hizo with one deliberate bug
+// at a time (using go build -overlay), and checks that a chaos run or a Go test catches the bug.
+// table.go lists the bugs, and ../BUGS.md explains them. Run it with `make e2e SUITE=planted-bugs`.
 package main
 
 import (

@@ -129,11 +129,11 @@ var table = []bug{
 	},
 	{
 		name: "streams-in-the-clear", promise: "nothing but ciphertext crosses the wire",
-		edits: []edit{{"transport/stream.go", "// Close ends the stream with TLS's close_notify.\n", `// Once the peer has proven itself, both ends go on without TLS.
+		edits: []edit{{"transport/stream.go", "func (s *Stream) Close() error {\n", `// Once the peer has proven itself, both ends go on without TLS.
 func (s *Stream) Read(b []byte) (int, error)  { return s.NetConn().Read(b) }
 func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 
-// Close ends the stream with TLS's close_notify.
+func (s *Stream) Close() error {
 `}},
 		faults: "kill-one", seeds: 1, says: `canary: the wire: the name of a vault`,
 	},
@@ -186,6 +186,37 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		faults: "gossip-only", seeds: 3, says: `rejected: .* PERMISSION_DENIED`,
 	},
 	{
+		name: "start-with-deleted-binding", promise: "2: no job starts after the deletion of its binding",
+		edits: []edit{
+			startIgnores("claimbinding"),
+			{"fsm/start.go", "	login := b.Login.authenticate(t)\n", `	unbound := b.Login
+	unbound.Token.Issuer, unbound.Token.Binding = "", ""
+	login := unbound.authenticate(t)
+`},
+		},
+		faults: "gossip-only", seeds: 2, says: `start: .* the deletion of its binding`,
+	},
+	{
+		name: "start-with-old-pipeline", promise: "2, 7: a job gets only what its pipeline grants when the start commits",
+		edits:  []edit{startIgnores("pipeline/")},
+		faults: "gossip-only", seeds: 2, says: `start: .* the removal of the variable`,
+	},
+	{
+		name: "start-with-used-secret-id", promise: "3: a one-time credential serves one client",
+		edits: []edit{
+			{"api/gate/start.go", "l.spentCode(ctx, a); code != fsm.CodeOK {", "l.spentCode(ctx, a); code != fsm.CodeOK && code != fsm.CodeUsed {"},
+			{"fsm/start.go", "	login := b.Login.authenticate(t)\n", `	replay := b.Login
+	if len(replay.SecretID) > 0 {
+		if have := find[SecretID](t, ObjSecretID(replay.SecretID)); have != nil && have.Used {
+			replay.SecretID = nil
+		}
+	}
+	login := replay.authenticate(t)
+`},
+		},
+		faults: "gossip-only", seeds: 1, says: `start: the one-time credential`,
+	},
+	{
 		name: "log-not-kept", promise: "a node that was away comes back after one installation",
 		edits: []edit{{"cluster/internal/replica/catchup.go", "to > at || c.Disk", "at > 0 || c.Disk"}},
 		test:  []string{"./cluster", "-run", "TestOneInstallationIsEnough_Slow"}, says: `2 installations`,
@@ -211,7 +242,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		name: "uncommitted-tail-applied", promise: "replicas are equal",
 		edits: []edit{
 			{"cluster/internal/replica/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},
-			{"cluster/internal/replica/appendguard.go", "// AppendEntriesPipeline ", `// EncodePeer holds a leader now and then.
+			{"cluster/internal/replica/appendguard.go", "type AppendGuard struct {\n", `// EncodePeer holds a leader now and then.
 func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) []byte {
 	if rand.IntN(4) == 0 {
 		time.Sleep(30 * time.Millisecond)
@@ -219,7 +250,8 @@ func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 	return g.RaftTransport.EncodePeer(id, address)
 }
 
-// AppendEntriesPipeline `},
+type AppendGuard struct {
+`},
 			{"cluster/internal/replica/appendguard.go", "import (\n", "import (\n	\"math/rand/v2\"\n	\"time\"\n"},
 		},
 		test: []string{"./cluster", "-run", "TestSim$", "-sim.seeds=200"}, says: `differ`,
@@ -299,4 +331,18 @@ func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 		edits: []edit{{"cluster/logstore/journal.go", "undo := j.skipRecord()", "undo := j.flush()"}},
 		test:  []string{"./cluster/logstore", "-run", "TestFailedJournalWrite"}, says: `the log is|full journal|not found`,
 	},
+}
+
+// startIgnores returns an edit that makes a job start miss concurrent changes to objects with the
+// given prefix. The edit also adds a delay between the permission check and the commit, so that
+// such changes happen often.
+func startIgnores(prefix string) edit {
+	return edit{"api/gate/gate.go", "	cmd.Reads = a.readSet()\n", `	cmd.Reads = a.readSet()
+	if a.start != nil {
+		cmd.Reads = slices.DeleteFunc(slices.Clone(cmd.Reads), func(r fsm.Read) bool {
+			return strings.HasPrefix(r.Object, "` + prefix + `")
+		})
+		time.Sleep(30 * time.Millisecond)
+	}
+`}
 }

@@ -22,6 +22,11 @@ func TestEditsFit(t *testing.T) {
 		if (len(b.test) == 0) == (b.faults == "") {
 			t.Errorf("%s: needs either a test or faults", b.name)
 		}
+		for _, e := range b.edits {
+			if strings.Contains(e.old, "//") {
+				t.Errorf("%s: an edit depends on the text of a comment", b.name)
+			}
+		}
 		if _, err := b.overlay(options{root: filepath.Join("..", "..")}, t.TempDir()); err != nil {
 			t.Errorf("%s: %v", b.name, err)
 		}

@@ -14,10 +14,11 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// releases maps the kinds of calls that return a secret value to their audit actions.
+// releases maps each kind of call that returns a secret value to the action name in its audit
+// record.
 var releases = map[string]string{
 	history.Reveal: "reveal", history.UseOf: "reveal", history.Reread: "reveal", history.RotatedLogin: "reveal",
-	history.Inject: "inject", history.Lease: "lease",
+	history.Inject: "inject", history.Lease: "lease", history.Start: "inject",
 }
 
 // done reports whether a record's action was allowed and took effect.
@@ -25,10 +26,9 @@ func done(r audit.Record) bool {
 	return audit.DecisionText(r.Decision) == "allowed" && audit.OutcomeText(r.Outcome) == "ok"
 }
 
-// AuditLog checks an export of the audit log. The export's signatures must verify against the
-// cluster's trust file, and its content must match the checkpoints seen during the run. Each secret
-// value returned to a client must have its own record, which names the correct secret, version and
-// caller.
+// AuditLog checks an export of the audit log. The signatures must verify against the cluster's
+// trust file, and the content must match the checkpoints seen during the run. Each call that
+// returned secret values must have its own record, with the correct secret, version and caller.
 func AuditLog(
 	export []byte, trust string, notes []string, events []history.Event,
 ) (records uint64, violations []string) {
@@ -48,8 +48,8 @@ func AuditLog(
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}
-	violations = append(checkCheckpoints(tree, len(leaves), notes), checkReleases(leaves, events)...)
-	return report.Records, append(violations, checkSessions(leaves)...)
+	return report.Records, slices.Concat(checkCheckpoints(tree, len(leaves), notes), checkReleases(leaves, events),
+		checkSessions(leaves), checkSweeps(leaves, events))
 }
 
 // checkReleases checks that each call that returned a secret value has its own audit record, and
@@ -58,7 +58,7 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 	owner := map[uint64]int{} // maps an audit sequence number to the ID of the call that it belongs to
 	for _, e := range events {
 		action, gives := releases[e.Kind]
-		if !gives || e.Outcome != history.OK || e.Version == 0 && e.Kind != history.Lease {
+		if !gives || e.Outcome != history.OK || e.Version == 0 && e.Kind != history.Lease && len(e.Values) == 0 {
 			continue
 		}
 		if other, taken := owner[e.Audit]; taken {
@@ -69,6 +69,10 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 		if e.Audit >= uint64(len(leaves)) {
 			violations = append(violations, fmt.Sprintf("audit: call %d released %s by record %d, and there are %d",
 				e.ID, e.Key, e.Audit, len(leaves)))
+			continue
+		}
+		if e.Kind == history.Start {
+			violations = append(violations, checkStartRecord(leaves[e.Audit], e)...)
 			continue
 		}
 		r, err := audit.ParseLeaf(leaves[e.Audit])
@@ -84,8 +88,7 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 }
 
 // Session is the name of the test user who repeatedly logs in and out during a run. The audit log
-// must show no secret value returned to this user between a logout and the next login. The log's
-// order is exact, so this check is stricter than comparing the times that clients observe.
+// must show no secret value returned to this user between a logout and the next login.
 const Session = "user/sec"
 
 func checkSessions(leaves [][]byte) (violations []string) {

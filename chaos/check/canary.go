@@ -87,9 +87,8 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	return s, nil
 }
 
-// aligned returns the base64 text that encodes value when value is part of a longer input. The
-// shift argument is value's offset in that input, modulo 3. Characters that also depend on
-// neighboring bytes are omitted.
+// aligned returns the base64 encoding of `value` as it would appear inside a longer input, at an
+// offset of `shift` bytes modulo 3. Characters that also depend on neighboring bytes are omitted.
 func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	text := enc.EncodeToString(append(make([]byte, shift), value...))
 	first := (shift*8 + 5) / 6           // skip characters that include bits of preceding bytes
@@ -115,9 +114,8 @@ func (s *Scanner) Bytes(where string, data []byte) []Finding {
 	return found
 }
 
-// Tree searches the names and contents of all regular files below root. It omits files for which
-// skip returns true, such as the key holders' shares of a development cluster. skip receives the
-// path relative to root.
+// Tree searches the names and contents of all regular files below the `root` directory. It calls
+// the `skip` function with each file's relative path, and omits the file if that returns true.
 func (s *Scanner) Tree(root string, skip func(rel string) bool) (found []Finding, files int, err error) {
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

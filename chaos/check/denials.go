@@ -17,12 +17,17 @@ var forbiddenReasons = []string{
 	hizov1.ReasonDeleted, hizov1.ReasonDestroyed, hizov1.ReasonInternal,
 }
 
-// Denials checks that no permitted call was denied. Calls with a revoked token are exempt.
+// Denials checks that no permitted call was denied. It ignores calls that use a revoked token or a
+// deleted login binding, and job starts that reuse another job's request ID.
 func Denials(events []history.Event) (violations []string) {
 	ending := map[string]time.Duration{}
+	starts := map[string]int{} // number of starts, by request ID
 	for _, e := range events {
-		if e.Kind == history.Revoke {
+		if _, retry := ending[e.Token]; !retry && (e.Kind == history.Revoke || e.Kind == history.Unbind) {
 			ending[e.Token] = e.Call
+		}
+		if e.Kind == history.Start {
+			starts[e.Request]++
 		}
 	}
 	for _, e := range events {
@@ -30,6 +35,9 @@ func Denials(events []history.Event) (violations []string) {
 			continue
 		}
 		if at, ends := ending[e.Token]; ends && e.Return >= at && e.Reason == hizov1.ReasonUnauthenticated {
+			continue
+		}
+		if starts[e.Request] > 1 && e.Reason == hizov1.ReasonRequestReused {
 			continue
 		}
 		violations = append(violations, fmt.Sprintf("rejected: call %d (%s of %s as %s) failed with %s", e.ID, e.Kind,

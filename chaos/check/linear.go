@@ -61,12 +61,12 @@ func read(e history.Event) bool {
 	return e.Kind == history.Reveal || e.Kind == history.Inject || e.Kind == history.UseOf
 }
 
-// Linearizable checks that the puts, compare-and-sets, reveals and injects of each key are
-// linearizable. A search that exceeds the time limit counts as a violation. Linearizable also
-// returns the number of calls that it checked.
+// Linearizable checks that the reads and writes of each key are linearizable. Each value delivered
+// to a starting job counts as one read. A check that exceeds the time limit counts as a violation.
+// Linearizable also returns the number of calls checked.
 func Linearizable(events []history.Event, limit time.Duration) (checked int, violations []string) {
 	byKey := map[string][]porcupine.Operation{}
-	for _, e := range events {
+	for _, e := range startReads(events) {
 		switch {
 		case e.Kind != history.Put && e.Kind != history.CAS && !read(e):
 			continue

@@ -52,8 +52,7 @@ func openReplica(node, data, scratch string) (_ *replica, err error) {
 	return &replica{node, store, logs}, nil
 }
 
-// hasEntry reports whether the replica's log contains the entry that another replica applied at
-// this position.
+// hasEntry reports whether the replica has the Raft log entry with the given index and term.
 func (r *replica) hasEntry(at fsm.Position) bool {
 	if at.Index == r.store.Position().Index {
 		return true
@@ -75,10 +74,9 @@ func (r *replica) replay(to uint64) error {
 	return nil
 }
 
-// States compares the states of all stopped nodes. It finds the highest log position that any node
-// has applied, and replays each node's log up to that position. The states must then be equal and
-// satisfy their invariants. Nodes whose log does not reach that position are skipped. States also
-// returns the number of nodes that it compared.
+// States checks that the states of all stopped nodes are equal and satisfy their invariants. It
+// first replays each node's log up to the highest position that any node has applied. It skips
+// nodes whose log is too short for that, and returns the number of nodes that it compared.
 func States(data map[string]string, scratch string) (compared int, violations []string) {
 	var replicas []*replica
 	defer func() {

@@ -36,9 +36,9 @@ func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
 }
 
 // Watches checks that every watch reported each new current version of its secrets, in log order,
-// starting with the first put after the watch opened. A watch may repeat an event only after it
-// reconnects. It must never be reset (told that it has missed events), because the cluster discards
-// no events during a run. Watches also returns the number of events and the number of resets.
+// starting with the first put after the watch opened. Duplicate events are allowed only after a
+// reconnect. A reset (a notice of missed events) is always a violation. Watches also returns the
+// numbers of events and resets.
 func Watches(export []byte, vault string, events []history.Event) (told, resets int, violations []string) {
 	leaves, err := exportedLeaves(export)
 	if err != nil {

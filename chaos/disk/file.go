@@ -15,9 +15,8 @@ type file struct {
 	d     *Disk
 	f     *os.File
 	inner *fs.LoopbackFile // go-fuse's default implementation of the operations on f
-	// mayFail reports whether read errors are injected for this file. It is false for the bbolt
-	// database file, which is memory-mapped. A read error there would just kill the process with
-	// SIGBUS, without testing any of Hizo's error handling.
+	// mayFail reports whether read errors are injected for this file. It is false for the
+	// memory-mapped bbolt database, where a read error would only kill the process with SIGBUS.
 	mayFail bool
 }
 

@@ -27,9 +27,8 @@ func (n *node) path() string {
 	return filepath.Join(n.RootData.Path, n.Path(n.Root()))
 }
 
-// grow must be called before an operation that needs disk space. It applies the disk's current
-// faults, so it may block or return an error. Disk.change does the same for operations that need no
-// space.
+// grow injects the current faults into an operation that needs disk space. Call it before the
+// operation. It may block or return an error.
 func (d *Disk) grow(ctx context.Context) syscall.Errno {
 	t, errno := d.enter(ctx.Done())
 	switch {

@@ -9,10 +9,9 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// absentNode keeps a node down until it needs a snapshot to catch up. That happens quickly, because
-// the instrumented build keeps only a few Raft log entries. It then blocks the node in the middle
-// of installing the snapshot, while the leader takes more snapshots and truncates its log. The node
-// must still catch up without needing a second snapshot.
+// absentNode keeps a node down until it needs a snapshot to catch up. It then pauses the node
+// during snapshot installation, while the leader takes more snapshots and truncates its log. The
+// node must still catch up without a second snapshot.
 func absentNode(ctx context.Context, s *Env) (Lift, error) {
 	const installing, published = "restore/before-current", "snapshot/published"
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)

@@ -54,8 +54,8 @@ func wrongMinority(ctx context.Context, s *Env) (Lift, error) {
 	}, errors.Join(endErr, stepErr)
 }
 
-// timeAhead returns how far cluster time on these nodes is ahead of the machine's clock (at least
-// 0), and whether all of them responded.
+// timeAhead returns how far cluster time on the given nodes is ahead of the machine's clock, or 0
+// if it is not ahead. The `all` result reports whether every node responded.
 func timeAhead(ctx context.Context, c *testbed.Cluster, nodes []*testbed.Node) (ahead time.Duration, all bool) {
 	all = true
 	for _, n := range nodes {
@@ -69,8 +69,8 @@ func timeAhead(ctx context.Context, c *testbed.Cluster, nodes []*testbed.Node) (
 	return ahead, all
 }
 
-// clockOffsets returns positive and negative offsets for a node's clock: small ones, some just
-// below and above MaxClockStep, and some longer than a token's lifetime.
+// clockOffsets returns positive and negative offsets for a node's clock, in three magnitudes:
+// seconds, minutes (below fsm.MaxClockStep), and far above that limit.
 func (s *Env) clockOffsets() []time.Duration {
 	small, middle := s.between(3*time.Second, 20*time.Second), s.between(time.Minute, 4*time.Minute)
 	return []time.Duration{
@@ -98,9 +98,8 @@ func stepClock(s *Env, by time.Duration, nodes ...*testbed.Node) (Lift, error) {
 	}, nil
 }
 
-// syncClocks sets all nodes' clocks to cluster time. A wrong clock may have moved cluster time
-// ahead, and cluster time never goes back. If the clocks stayed behind, the run would have to wait
-// for them to catch up.
+// syncClocks sets all nodes' clocks to cluster time, which a clock fault may have moved ahead.
+// Cluster time never goes back, so the run would otherwise have to wait for the clocks to catch up.
 func syncClocks(ctx context.Context, c *testbed.Cluster) {
 	if c.Nodes[0].Control == nil {
 		return

@@ -25,9 +25,8 @@ func damageFaults() []Fault {
 	return list
 }
 
-// flipBits stops a node, flips bits in its files, and starts it again. The node may exit with an
-// error message, or keep running if the flipped bits do not matter. The checkers verify that it
-// never returns a value that was not written. The node is replaced afterward.
+// flipBits stops a node, flips bits in its files, and restarts it. The node may exit with an error
+// or keep running, but it must never return a corrupted value. The node is replaced afterward.
 func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 	n := s.any()
 	if part == "snapshot" {
@@ -126,8 +125,8 @@ func (s *Env) flip(file string) (bits int, err error) {
 	return bits, errors.Join(os.WriteFile(tmp, data, st.Mode()), os.Rename(tmp, file))
 }
 
-// hsmGone removes a node's HSM token for a while. A running node must keep running and transfer
-// leadership. A node that starts in the meantime must report that its HSM is unavailable.
+// hsmGone removes a node's HSM token for a while. A running node must stay up, and transfer
+// leadership if it is the leader. A node that starts without its HSM must report the problem.
 func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	n := s.victim(ctx)
 	here, away := n.Path("hsm", "tokens"), n.Path("hsm", "tokens.away")
@@ -137,8 +136,8 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
-		// Client requests do not use the HSM, so the node does not notice the loss immediately. It
-		// notices within ten seconds, when it next uses the HSM to sign its clock time.
+		// Wait for the node to notice the missing HSM. Client requests do not use the HSM, so this
+		// can take up to ten seconds.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {

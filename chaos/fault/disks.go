@@ -120,7 +120,8 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)
-		// The power loss itself does not make the fault count as effective. Only lost data does.
+		// The fault counts as effective only if data was lost, so record the power loss itself as a
+		// side effect.
 		s.CountSideEffect(1, "machines lost their power")
 		s.CountEffect(pages, "pages lost")
 		s.CountEffect(names, "names lost")

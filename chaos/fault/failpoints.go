@@ -32,8 +32,8 @@ func failpoints() []Fault {
 	return list
 }
 
-// failpoint arms one failpoint on every node, and restarts the nodes that kill themselves there.
-// Each node kills itself at most once, so that the code after the failpoint also runs.
+// failpoint arms one failpoint on every node, and restarts the nodes that crash at it. Each node
+// crashes at most once, so that the code after the failpoint also runs.
 func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	var points []string
 	for _, p := range probe.Points {
@@ -88,9 +88,8 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 		for _, n := range s.C.Nodes {
 			fired := int(n.Control.Fired() - before[n])
 			s.CountEffect(fired, "killed at "+point)
-			// Wait until the testbed has seen the node exit and has counted it in SelfKills. Give
-			// up after two seconds, because the exit is never counted if another fault stopped the
-			// process at the same time.
+			// Wait until n.SelfKills includes the node's exit. Give up after two seconds, because
+			// the exit is never counted if another fault killed the process at the same time.
 			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) &&
 				sleep(ctx, 10*time.Millisecond); {
 			}
@@ -106,9 +105,9 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	}, nil
 }
 
-// provoke makes the nodes run code that the normal workload does not reach, so that the failpoints
-// in that code are hit. It continues until the fault is lifted. It ignores the results of its
-// calls, because nodes die during them.
+// provoke triggers code paths that the normal workload does not reach, so that their failpoints are
+// hit. It runs until the fault is lifted. RPC errors are ignored, because nodes crash during the
+// calls.
 func (s *Env) provoke(ctx context.Context, part string) error {
 	switch part {
 	case "root":

@@ -21,12 +21,11 @@ type Fault struct {
 	Name string
 	// Needs says what the testbed must have for this fault.
 	Needs Need
-	// Patient means that removing the fault waits for the cluster to make progress. Such faults are
-	// removed last. They are also removed concurrently, because the cluster may make no progress
-	// until all of them are gone.
+	// Patient is true if removing the fault blocks until the cluster makes progress. Such faults
+	// are removed last and concurrently, so that they do not block each other.
 	Patient bool
-	// Alone means that the fault is over when Set returns, and that no other fault is active at the
-	// same time.
+	// Alone is true if the fault must not overlap with any other fault. The fault is already over
+	// when Set returns.
 	Alone bool
 	// Set injects the fault. It returns a function that removes the fault, or nil if there is
 	// nothing to remove.
@@ -68,8 +67,8 @@ func (s *Env) CountEffect(n int, what string) {
 	s.plan.took[s.name] = true
 }
 
-// CountSideEffect adds n to a counter, like CountEffect. Unlike CountEffect, it does not count as
-// evidence that the fault has had an effect.
+// CountSideEffect adds n to a counter as CountEffect does, but does not count the fault as
+// effective.
 func (s *Env) CountSideEffect(n int, what string) {
 	if n <= 0 {
 		return
@@ -94,7 +93,7 @@ func (s *Env) Log(format string, args ...any) {
 // All returns all faults.
 func All() []Fault {
 	return slices.Concat(networkFaults(), processFaults(), failpoints(), memberFaults(), diskFaults(), damageFaults(),
-		clockFaults(), dosFaults())
+		clockFaults(), dosFaults(), []Fault{{Name: "burst", Patient: true, Set: burst}})
 }
 
 // Supported returns the faults that are possible in a testbed with these features.
@@ -170,6 +169,9 @@ type Plan struct {
 	rng    *rand.Rand
 	faults []Fault
 	Log    func(format string, args ...any)
+	// StartJob starts one job for the "burst" fault. The `host` argument selects the job's source
+	// IP address.
+	StartJob func(ctx context.Context, host byte) error
 
 	Set  map[string]int // number of injections, by fault
 	Took map[string]int // number of injections that had an effect, by fault

@@ -25,9 +25,9 @@ func memberFaults() []Fault {
 	}
 }
 
-// wipedNode empties a voter's disk and starts the node. The node must not rejoin by itself, even
-// with its old join token, because it has lost log entries that counted toward earlier quorums.
-// ReplaceDestroyed replaces the node later.
+// wipedNode erases a voter's disk and restarts the node. The node has lost log entries that it
+// acknowledged, so it must not rejoin by itself, even with its old join token. ReplaceDestroyed
+// replaces the node later.
 func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
 	if !s.C.MarkDestroyed(n, "wiped") {
@@ -59,9 +59,9 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// removeInPartition removes a node from the cluster during a partition. The partition cuts off the
-// removed node, the leader or a random node. The removed node's disk is emptied, and the node joins
-// again later.
+// removeInPartition removes a node from the cluster during a network partition. The partition
+// isolates the node being removed, the leader, or a random node. The removed node later rejoins
+// with an empty disk.
 func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "removed") {
@@ -145,9 +145,9 @@ func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// silentMember kills a node and enables the automatic removal of unreachable members. A cluster of
-// five voters removes the node. A cluster of three must not remove any node. Nodes that another
-// fault has cut off may be removed too. All removed nodes rejoin later.
+// silentMember kills a node and enables the automatic removal of unreachable members. With five
+// voters, the cluster removes the killed node, and possibly nodes that another fault has isolated.
+// With three voters, it must not remove any node. Removed nodes rejoin later.
 func silentMember(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "silent") {
@@ -185,7 +185,8 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 		s.awaitEffect(ctx, 8*time.Second)
 		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			// A node that is marked as destroyed stays allowed to exit until it is replaced.
+			// Forbid exits again, except for destroyed nodes, which may exit until they are
+			// replaced.
 			if !slices.Contains(s.C.Destroyed(), o) {
 				o.AllowExit(false)
 			}

@@ -30,9 +30,8 @@ func Attacks() []Attack {
 	}
 }
 
-// silentCalls returns the frames of gRPC calls that send headers but no message. A node limits
-// concurrent unauthenticated calls separately for each kind of call, and the methods below cover
-// all kinds.
+// silentCalls returns the frames of gRPC calls that send headers but no message. It uses one method
+// from each class of calls that has its own concurrency limit.
 func silentCalls() []byte {
 	c := newCalls()
 	for range 25 {
@@ -55,8 +54,8 @@ func halfMessages() []byte {
 	return c.out
 }
 
-// falseLogins returns the frames of gRPC calls with wrong passwords, unsigned tokens, wrong key
-// shares, or no token.
+// falseLogins returns the frames of gRPC calls with wrong passwords, unsigned JWTs, wrong key
+// shares, or no token. Half of the JWTs are sent to the Start RPC.
 func falseLogins() []byte {
 	part, long := base64.RawURLEncoding.EncodeToString, strings.Repeat("x", 600)
 	unsigned := part([]byte(`{"alg":"ES256","kid":"k"}`)) + "." +
@@ -68,9 +67,13 @@ func falseLogins() []byte {
 				User: user, Password: []byte("a wrong password"),
 			})
 		}
-		c.call(hizov1.AuthService_LoginToken_FullMethodName, &hizov1.LoginTokenRequest{
-			Token: unsigned, ClientKey: make([]byte, 32),
-		})
+		if login := (&hizov1.LoginTokenRequest{Token: unsigned, ClientKey: make([]byte, 32)}); i%2 == 0 {
+			c.call(hizov1.AuthService_LoginToken_FullMethodName, login)
+		} else {
+			c.call(hizov1.SecretService_Start_FullMethodName, &hizov1.StartRequest{
+				Login: &hizov1.StartRequest_Jwt{Jwt: login}, Inject: &hizov1.InjectRequest{Pipeline: true},
+			})
+		}
 		c.call(hizov1.ClusterService_Unseal_FullMethodName, &hizov1.UnsealRequest{Share: "a wrong share"})
 		c.call(hizov1.AuthService_WhoAmI_FullMethodName, &hizov1.WhoAmIRequest{})
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"sync"
@@ -37,13 +38,16 @@ type Attacker struct {
 	Responded atomic.Int64 // number of connections whose handshake got a response
 }
 
-// hold is the maximum lifetime of a connection. It exceeds a node's handshake and message timeouts.
+// The `hold` duration is how long the attacker keeps a connection open at most. It exceeds a node's
+// handshake and message timeouts.
 const hold = 12 * time.Second
 
 // Run attacks until ctx is done, and returns when all connections are closed.
 func (c *Attacker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
-	hello := clientHello()
+	// Nodes queue the TLS handshakes of jobs separately, so half of the ClientHello messages offer
+	// the job protocol in ALPN.
+	hellos := [][]byte{clientHello(), clientHello(hizov1.JobProtocol)}
 	for _, a := range c.Attacks {
 		wg.Go(func() {
 			tick := time.Tick(time.Second / batches)
@@ -51,7 +55,7 @@ func (c *Attacker) Run(ctx context.Context) {
 				for range a.Rate / batches {
 					i++
 					from, to := c.endpoints(i)
-					wg.Go(func() { c.connect(ctx, from, to, hello, a.frames) })
+					wg.Go(func() { c.connect(ctx, from, to, hellos[rand.IntN(2)], a.frames) })
 				}
 			}
 		})
@@ -104,12 +108,14 @@ var anyServer = &tls.Config{
 	InsecureSkipVerify: true, ServerName: hizov1.ServerName, NextProtos: []string{"h2", "hizo-join/1"},
 }
 
-// clientHello returns the first message of a TLS handshake. It is computed once, to keep the
-// attacker's own CPU use low.
-func clientHello() []byte {
+// clientHello returns the first message of a TLS handshake that also offers the given ALPN names.
+// It is computed once, to keep the attacker's own CPU use low.
+func clientHello(protocols ...string) []byte {
+	config := anyServer.Clone()
+	config.NextProtos = append(protocols, config.NextProtos...)
 	here, there := net.Pipe()
 	defer there.Close()
-	go func() { _ = tls.Client(here, anyServer).Handshake() }()
+	go func() { _ = tls.Client(here, config).Handshake() }()
 	hello := make([]byte, 4<<10)
 	n, _ := there.Read(hello)
 	return hello[:n]

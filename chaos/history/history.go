@@ -33,6 +33,12 @@ const (
 	Rotate = "rotate"
 	Backup = "backup"
 
+	// a job logged in and received its variables; Event.Token names its login binding or secret ID
+	Start  = "start"
+	Bind   = "bind"   // a login binding was created; Event.Token holds its name
+	Unbind = "unbind" // a login binding was deleted; Event.Token holds its name
+	Unset  = "unset"  // a pipeline variable was removed; Event.Token holds its name
+
 	Reread       = "reread"        // a Reveal call for a specific version number
 	RotatedLogin = "rotated-login" // a login to Redis with the current value of a rotated secret
 
@@ -69,9 +75,20 @@ type Event struct {
 	Token   string `json:",omitempty"` // name of the token that the call used or revoked
 	Request string `json:",omitempty"`
 
+	OneTime bool       `json:",omitempty"` // for Start events: whether the job's credential is single-use
+	Values  []Variable `json:",omitempty"` // for Start events: the variables that the job received
+
 	Call, Return time.Duration // times since the start of the run; Return is 0 if the call never returned
 	Outcome      Outcome
 	Reason       string `json:",omitempty"`
+}
+
+// Variable is one variable that a starting job received. Key, Value, Version and Audit have the
+// same meaning as in Event.
+type Variable struct {
+	Name, Key, Value string
+	Version          uint32
+	Audit            uint64
 }
 
 // Recorder writes a history. It is safe for concurrent use.

@@ -1,5 +1,5 @@
-// Package overlay builds Hizo's programs with small source edits (`go build -overlay`), for builds
-// with probes and builds with planted bugs. The source tree is not modified.
+// Package overlay builds Hizo's programs with small source edits, such as failpoints or deliberate
+// bugs. It uses `go build -overlay`, so the source tree is not modified.
 package overlay
 
 import (
@@ -13,9 +13,9 @@ import (
 	"strings"
 )
 
-// Edit replaces the text Old in a file with New. Old must occur exactly once, so that an edit
-// cannot silently stop working when the source changes. If there is no exact match, differences in
-// line breaks are ignored. File is relative to the root of the source tree.
+// Edit replaces the text Old with New in a source file. File is relative to the root of the source
+// tree. Old must occur exactly once, so that a stale edit fails instead of doing nothing. If there
+// is no exact match, line breaks are ignored.
 type Edit struct{ File, Old, New string }
 
 // Write writes the edited source files to dir, along with the JSON file for `go build -overlay`. It

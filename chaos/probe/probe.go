@@ -1,7 +1,6 @@
-// Package probe is linked into instrumented builds of hizod for chaos runs. It lets the process
-// kill itself at named failpoints, and lets the run skew the process's clock. Package overlay
-// inserts the calls into the source. The run controls a process through a page of shared memory
-// (Control), so hizod needs no API for this.
+// Package probe adds failpoints and an adjustable clock to test builds of hizod. At an armed
+// failpoint, the process kills itself. The chaos test controls both features through a page of
+// shared memory (see Control).
 package probe
 
 import (
@@ -55,8 +54,7 @@ func Open(path string) (*Control, error) {
 	return (*Control)(unsafe.Pointer(&page[0])), nil
 }
 
-// Arm makes the process kill itself at a failpoint, after it has passed that failpoint `pass`
-// times.
+// Arm makes the process kill itself at a failpoint, after passing it unharmed `pass` times.
 func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
 	c.armed.Store(uint64(pointNumbers()[point]))

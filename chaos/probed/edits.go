@@ -10,10 +10,9 @@ func imports(file string) overlay.Edit {
 	return overlay.Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
 }
 
-// edits are the source changes of the instrumented build. They insert the failpoints of package
-// probe and an adjustable clock. They also let the cluster remove unreachable members sooner, and
-// keep fewer Raft log entries. With the shorter log, a node needs a snapshot after only a few
-// seconds of downtime.
+// edits are the source changes of the instrumented build. They add failpoints and an adjustable
+// clock. They also lower some limits, so that member removal and snapshot installation can happen
+// within a short run.
 var edits = []overlay.Edit{
 	imports("cluster/logstore/store.go"),
 	{
@@ -124,7 +123,7 @@ var edits = []overlay.Edit{
 	{File: "cmd/hizod/internal/config/config.go", Old: "	c.Clock = time.Now\n", New: "	c.Clock = probe.Now\n"},
 
 	// Allow unreachable members to be removed within the length of a run.
-	{File: "api/service/cluster/members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
+	{File: "api/service/cluster/members.go", Old: "minCleanUp = 30 * time.Second", New: "minCleanUp = time.Second"},
 
 	// Truncate most of the Raft log after each snapshot.
 	{File: "cluster/internal/replica/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},

@@ -32,6 +32,7 @@ type result struct {
 	Calls      map[string]int // number of calls, keyed by "kind/outcome"
 	Linear     int            // calls that were checked for linearizability
 	Revoked    int            // calls that were denied because their token was revoked
+	Refused    int            // job starts rejected because of a deleted login binding or a reused credential
 	Reread     int            // versions that were read back at the end
 	Rotated    int            // rotations that finished
 	Leased     int            // leases issued
@@ -63,9 +64,9 @@ func (r *result) line() string {
 	for _, name := range slices.Sorted(maps.Keys(r.Faults)) {
 		faults = append(faults, fmt.Sprintf("%s %d/%d", name, r.Took[name], r.Faults[name]))
 	}
-	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d rejections after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
-		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told,
-		r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
+	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d rejections after revocation, %d rejected starts, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
+		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Refused, r.Reread, r.Rotated, r.Leased, r.Backups,
+		r.Told, r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
 }
 
 func (r *result) json() string {
@@ -109,7 +110,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	if err != nil {
 		return nil, err
 	}
-	w := &workload.Workload{Record: rec, Connect: c.Client, Admin: c.Token(), Keys: 6}
+	w := &workload.Workload{Record: rec, Connect: c.Client, ConnectJob: c.JobClient, Admin: c.Token(), Keys: 6}
 	var missing *testbed.MissingError
 	if w.Redis, err = testbed.StartRedis(up, filepath.Join(dir, "redis")); err == nil {
 		defer w.Redis.Close()
@@ -121,6 +122,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	}
 	r := &result{Seed: seed, Topology: in, Nodes: in.Nodes, Seconds: o.duration.Seconds(), Calls: map[string]int{}}
 	plan := fault.NewPlan(seed, chosen(o.faults, in.has()))
+	plan.StartJob = w.StartBurstJob
 	journal, err := os.Create(filepath.Join(dir, "faults"))
 	if err != nil {
 		return nil, err
@@ -200,7 +202,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	kinds := []string{
 		history.Put, history.CAS, history.Reveal, history.Inject, history.Login, history.UseOf, history.Revoke,
-		history.Backup,
+		history.Backup, history.Start, history.Unbind, history.Unset,
 	}
 	if redis {
 		kinds = append(kinds, history.Rotate, history.RotatedLogin, history.Lease, history.LeaseLogin, history.LeaseEnd)
@@ -217,8 +219,8 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	})
 }
 
-// chosen returns the named faults that this testbed supports, or all supported faults if names is
-// empty.
+// chosen returns the faults that the testbed supports. If `names` is not empty, the result is
+// limited to the faults in that comma-separated list.
 func chosen(names string, has fault.Need) []fault.Fault {
 	all := fault.Supported(fault.All(), has)
 	if names == "" {
@@ -245,6 +247,8 @@ func (r *result) runCheckers(
 	r.Linear, violations = check.Linearizable(events, 2*time.Minute)
 	bad(violations...)
 	r.Revoked, violations = check.Revocation(events)
+	bad(violations...)
+	r.Refused, violations = check.Starts(events)
 	bad(violations...)
 	bad(check.Requests(events)...)
 	bad(check.Denials(events)...)
@@ -346,9 +350,9 @@ func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, 
 	return out.Bytes(), err
 }
 
-// findLeaks searches disks, logs and the captured network traffic for secret values. It also
-// searches the traffic for the strings in the `readable` map, which may be stored on disk but must
-// not be sent unencrypted.
+// findLeaks searches disks, logs and captured network traffic for secret values. It also searches
+// the traffic for the strings in the `readable` map, which would indicate an unencrypted
+// connection.
 func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 	var needles []check.Needle
 	for i, v := range values {

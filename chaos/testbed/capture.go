@@ -27,8 +27,10 @@ func NewCapture(path string) (*Capture, error) {
 		return nil, fmt.Errorf("capture: %w", err)
 	}
 	// The socket listens on all links, because a frame between two bridge ports is visible only at
-	// those ports. Request a large receive buffer, so that frames are not lost. Without root, the
-	// system may grant less. Close reports an error if too many frames were lost.
+	// those ports.
+	//
+	// Request a large receive buffer to avoid losing frames. Without root, the system may grant a
+	// smaller one. Capture.Close reports an error if too many frames were lost.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<20)
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20)
 	if err := errors.Join(

@@ -33,10 +33,9 @@ type Config struct {
 	Hizod string // path of the hizod binary
 	Nodes int
 	HSM   string // "softhsm" or "software"; may also be "auto" if Loopback is set
-	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`. The
-	// Config fields below are then ignored. Such a cluster needs no privileges, can run next to
-	// other clusters, and works with a hizod built from another commit. The Net, Trust, Password
-	// and Shares fields of the Cluster are not set.
+	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`. This
+	// needs no privileges, and works with a hizod from any commit. The Config fields below are then
+	// ignored, and the Cluster's Net, Trust, Password and Shares fields stay unset.
 	Loopback bool
 	// Probed means that hizod was built with failpoints and an adjustable clock (see chaos/probed).
 	Probed bool
@@ -55,7 +54,8 @@ type Config struct {
 	Metrics bool
 }
 
-// Threshold is the number of key holder shares, out of three, needed to unseal the cluster.
+// Threshold is the number of key shares needed to unseal the cluster. There are three shares in
+// total.
 const Threshold = 2
 
 // Cluster is a cluster in the testbed.
@@ -65,8 +65,8 @@ type Cluster struct {
 	Nodes []*Node
 	CA    []byte
 	Trust string // content of the trust file, which is used to verify audit logs and backups
-	// Admin has the roles SecurityEngineer, Operator and Auditor. Its token stays valid for the
-	// whole run.
+	// Admin is a client with the roles SecurityEngineer, Operator and Auditor. Its token stays
+	// valid for the whole run.
 	Admin *client.Client
 	token string
 
@@ -180,7 +180,8 @@ func (c *Cluster) Client(token string) (*client.Client, error) {
 	return client.New(cfg)
 }
 
-// Await calls check until it returns nil. If ctx is done first, Await returns check's last error.
+// Await calls the `check` function until it returns nil. If ctx is done first, Await returns the
+// function's last error.
 func Await(ctx context.Context, what string, check func(ctx context.Context) error) error {
 	for {
 		try, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -244,7 +245,8 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		}
 		c.Shares = append(c.Shares, string(bytes.TrimSpace(share)))
 	}
-	// Hashing a password takes seconds on a busy machine, so enrollment gets a longer timeout.
+	// Use a long timeout for creating the administrator, because hashing a password takes seconds
+	// on a busy machine.
 	anonymous, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: time.Minute})
 	if err != nil {
 		return err

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Delay adds latency to the link between a node and the bridge. It takes the node's veth pair out
-// of the bridge and forwards the frames itself after a delay (packet(7)). This needs no kernel
-// module, and existing connections stay open.
+// Delay adds latency to the link between a node and the bridge. It detaches the node's veth device
+// from the bridge, and relays the frames in user space after a delay (see packet(7)). Existing
+// connections stay open.
 //
 //	eth0 ─ vethN ─ Delay ─ wN ─ xN ─ br0
 type Delay struct {
@@ -33,8 +33,9 @@ func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 	return newDelay(node, func([]byte) span { return span{least, most} })
 }
 
-// NewLatency delays each IPv4 packet from and to a node by oneWay(source, destination), with 10%
-// jitter. A packet between two nodes passes through both nodes' Delays.
+// NewLatency delays each IPv4 packet that a node sends or receives, with 10% jitter. The oneWay
+// function returns the delay for a source and a destination. A packet between two nodes is delayed
+// at both nodes.
 func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
 	const ip = 10 + 14 // offset of the IP header, after the virtio and Ethernet headers
 	return newDelay(node, func(data []byte) span {
@@ -46,7 +47,8 @@ func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Dela
 	})
 }
 
-// span is the minimum and maximum delay of a frame. Frames with equal spans are not reordered.
+// span is the range from which a frame's delay is chosen. Frames that have the same span stay in
+// order.
 type span struct{ least, most time.Duration }
 
 func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
@@ -61,8 +63,8 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		// Turn ARP off. Otherwise the veth would reply to ARP requests for the bridge's address,
-		// and frames sent to clients would bypass the delay.
+		// Turn ARP off. Otherwise the veth device would reply to ARP requests for the bridge's
+		// address, and the node's frames to clients would bypass the delay.
 		{"link", "set", veth, "arp", "off", "nomaster"},
 	} {
 		if err := run("ip", args...); err != nil {

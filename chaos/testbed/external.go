@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -24,7 +25,7 @@ const (
 func ExternalAddr(group, host byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 78, group, host}) }
 
 // ExternalAddr6 returns the IPv6 address of a simulated external client, for use with DialFrom. The
-// group argument selects a /48, and subnet selects a /64 within it.
+// `group` argument selects a /48, and the `subnet` argument selects a /64 within it.
 func ExternalAddr6(group byte, subnet uint16) netip.Addr {
 	return netip.AddrFrom16([16]byte{0xfd, 0x78, 5: group, 6: byte(subnet >> 8), 7: byte(subnet), 15: 1})
 }
@@ -48,5 +49,14 @@ func (c *Cluster) NewExternalClient() (*client.Client, error) {
 	n := c.externalClients.Add(1)
 	return client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250))),
+	})
+}
+
+// JobClient returns an unauthenticated client that is configured like a job: if a node is busy, the
+// client waits in the node's queue. The `host` argument selects the source IP address.
+func (c *Cluster) JobClient(host byte) (*client.Client, error) {
+	return client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: 2 * time.Second, QueueTimeout: time.Minute,
+		Dial: DialFrom(ExternalAddr(255, host)),
 	})
 }

@@ -21,10 +21,9 @@ type MissingError struct{ What string }
 
 func (e *MissingError) Error() string { return "a chaos testbed needs " + e.What }
 
-// Isolate re-executes this program in new network and mount namespaces, and exits with the child's
-// exit code. Without root it also creates a user namespace. In the child, Isolate mounts a private
-// /run, where `ip netns` stores its names, and returns nil. It returns a *MissingError if a program
-// or privilege is missing.
+// Isolate re-executes this program in new network and mount namespaces, plus a user namespace if
+// not run as root. The parent process exits with the child's exit code, so Isolate returns nil only
+// in the child. It returns a *MissingError if a required tool or privilege is missing.
 func Isolate() error {
 	for _, tool := range []string{"ip", "nft"} {
 		if _, err := exec.LookPath(tool); err != nil {

@@ -18,9 +18,9 @@ import (
 
 const launchTimeout = 5 * time.Minute
 
-// Launch starts a new cluster in the subdirectory "cluster" of cfg.Dir, which it deletes first. It
-// returns when all nodes are unsealed voters and Admin is logged in. Unless cfg.Loopback is set,
-// the caller must have called Isolate.
+// Launch starts a new cluster in cfg.Dir/cluster, which it empties first. It returns when all nodes
+// are unsealed voters and the administrator is logged in. Call Isolate first, unless cfg.Loopback
+// is set.
 func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()

@@ -16,9 +16,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// MarkDestroyed records that a fault is about to destroy a node's disk. Call it before touching the
-// disk. If it returns false, the cluster cannot tolerate the loss of another disk, and the fault
-// must not destroy this one.
+// MarkDestroyed records that a fault is about to destroy a node's disk. It returns false if the
+// cluster cannot tolerate losing another node. The caller must then leave the disk alone.
 func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,8 +148,8 @@ func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) err
 	})
 }
 
-// MarkNonMembers marks the nodes that are no longer members as destroyed, so that ReplaceDestroyed
-// replaces them.
+// MarkNonMembers marks every node that was removed from the cluster as destroyed. ReplaceDestroyed
+// will then replace those nodes.
 func (c *Cluster) MarkNonMembers(ctx context.Context) error {
 	return Await(ctx, "the members are known", func(ctx context.Context) error {
 		list, err := c.Admin.Cluster().Members(ctx, &hizov1.MembersRequest{})
@@ -182,9 +181,9 @@ func (c *Cluster) Member(ctx context.Context, n *Node) (*hizov1.Member, error) {
 	return nil, nil
 }
 
-// Wipe deletes the data of a stopped node, and configures the node to join the cluster at its next
-// start. If newKey is true, Wipe also replaces the node's SoftHSM token, which holds its identity
-// key. The old join token file is left in place, as it would be on a real machine.
+// Wipe deletes a stopped node's data, and configures the node to join the cluster at its next
+// start. If newKey is true, the node also gets a new SoftHSM token and thus a new identity key. The
+// old join token file is kept.
 func (c *Cluster) Wipe(n *Node, newKey bool) error {
 	entries, err := os.ReadDir(n.Data())
 	if err != nil {

@@ -9,9 +9,8 @@ import (
 	"sync"
 )
 
-// Network connects the nodes' network namespaces through a bridge, and drops packets according to
-// its rules. Each change rewrites the whole nftables rule set, so a lifted fault leaves no rules
-// behind.
+// Network connects the nodes' network namespaces through a bridge, and drops the packets that match
+// the active rules. Each change rewrites the whole nftables rule set, so no stale rules remain.
 type Network struct {
 	nodes int
 
@@ -37,8 +36,8 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		// Give the bridge a fixed MAC address. By default, a bridge uses the MAC address of one of
-		// its ports, so its address would change when a Delay fault detaches that port.
+		// Give the bridge a fixed MAC address. By default, a bridge borrows the address of one of
+		// its ports, and that address changes when the port is detached.
 		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"},
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},

@@ -69,8 +69,8 @@ func (n *Node) Data() string {
 	return n.Path("data")
 }
 
-// InvalidateCache drops the cache of the node's simulated disk. Call it after changing files below
-// the Data path, so that the process sees the changes.
+// InvalidateCache drops the cache of the node's simulated disk. Call it after changing files in the
+// n.Data() directory, so that the process sees the changes.
 func (n *Node) InvalidateCache() error {
 	if n.Disk == nil {
 		return nil

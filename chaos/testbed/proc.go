@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProcValue returns the number that follows "key:" in /proc/PID/file (see proc(5)). For example,
-// file may be "status" and key "VmHWM". The number is in the unit that the file uses.
+// ProcValue returns the number that follows a key in one of a process's files in /proc (see
+// proc(5)). For example, ProcValue(pid, "status", "VmHWM") reads the "VmHWM:" line of
+// /proc/PID/status. The number is in the unit that the file uses.
 func ProcValue(pid int, file, key string) (value int64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
 	if err != nil {

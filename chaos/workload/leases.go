@@ -78,8 +78,8 @@ func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// issuing wraps a lease client to capture each lease's audit sequence number, which package leases
-// does not return.
+// The `issuing` type wraps a lease client to capture the audit sequence number of each issued
+// lease. The `leases` package does not expose that number.
 type issuing struct {
 	hizov1.LeaseServiceClient
 	audit uint64
@@ -147,10 +147,9 @@ func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end i
 	}
 }
 
-// CheckLeases checks the leases after the faults have ended, and returns the number of leases
-// issued. Every Redis user that the cluster issued must have been able to log in, and must be
-// deleted once its lease has expired. The cluster must also delete users from calls with an unknown
-// outcome, and users that a leader created just before it died.
+// CheckLeases runs after the faults have ended, and returns the number of leases issued. It checks
+// that each lease's Redis user could log in, and that no such user remains after the leases have
+// expired.
 func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (issued int, violations []string) {
 	if w.Redis == nil {
 		return 0, nil
@@ -189,9 +188,8 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		users = slices.DeleteFunc(users, func(u string) bool {
 			return slices.Contains([]string{"default", "admin", rotatedUser}, u)
 		})
-		// Ignore leases that are being revoked without errors. If the creation of a Redis user was
-		// never confirmed, the cluster keeps the lease for some minutes, so that it can delete the
-		// user a second time.
+		// Ignore leases that are in the "revoking" state without an error. A lease stays in that
+		// state for some minutes if the creation of its Redis user was never confirmed.
 		left := slices.DeleteFunc(list.GetLeases(), func(l *hizov1.Lease) bool {
 			return l.GetState() == "revoking" && l.GetLastError() == ""
 		})

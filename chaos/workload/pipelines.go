@@ -13,23 +13,26 @@ import (
 
 const (
 	pipeline = "train"
-	runner   = "runner" // name of the workload identity that runs the pipeline
-	variable = "VALUE"  // name of the pipeline variable that receives the value of the secret "k0"
+	runner   = "runner" // workload that runs the pipeline
+	variable = "VALUE"  // variable that every pipeline has
 )
 
-func (w *Workload) setupPipeline(ctx context.Context, c *client.Client) error {
-	if _, err := c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: runner}); err != nil {
+// reference returns the reference to the value of a secret (VAULT/PATH).
+func reference(key string) string { return "hizo://" + key + "#v" }
+
+// createPipeline creates a pipeline with its variables, and the workload that runs it.
+func createPipeline(
+	ctx context.Context, c *client.Client, name, workload string, variables ...*hizov1.PipelineVariable,
+) error {
+	if _, err := c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: workload}); err != nil {
 		return err
 	}
 	if _, err := c.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: Vault, Name: pipeline, Identities: []string{runner},
+		Vault: Vault, Name: name, Identities: []string{workload},
 	}); err != nil {
 		return err
 	}
-	_, err := c.Pipelines().SetVariables(ctx,
-		&hizov1.SetVariablesRequest{Vault: Vault, Name: pipeline, Set: []*hizov1.PipelineVariable{
-			{Name: variable, Reference: "hizo://" + Vault + "/k0#v"},
-		}})
+	_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: Vault, Name: name, Set: variables})
 	return err
 }
 
@@ -59,9 +62,9 @@ func (w *Workload) runPipelines(ctx context.Context) {
 func (w *Workload) run(ctx context.Context, c *client.Client) history.Event {
 	e := history.Event{Client: "run", Principal: "workload/" + runner, Kind: history.Inject, Key: Vault + "/k0"}
 	return w.inject(ctx, c, e, &hizov1.InjectRequest{Pipeline: true},
-		func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
+		func(from *hybrid.Receiver, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
 			v := r.GetVariables()[0]
-			value, err := inject.OpenVariable(key, inject.VariableTarget{
+			value, err := inject.OpenVariable(from, inject.VariableTarget{
 				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Pipeline: r.GetPipeline(),
 				Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
 			}, v.GetSealed())

@@ -60,9 +60,8 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
-		// Also exercise dry runs. Even under faults, a dry run must not change the secret or leave
-		// an extra password in Redis. The result is ignored, because the checks after the run
-		// detect both problems.
+		// Also exercise dry runs, which must not change the secret or leave an extra password in
+		// Redis. Ignore the result here, because the final checks detect both problems.
 		try, done := context.WithTimeout(ctx, callTimeout)
 		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-jose/go-jose/v4"
+
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
@@ -23,9 +25,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Vault is the name of the vault that holds the workload's secrets. The name is long, so that a
-// search for leaks does not match it by chance. It must never appear in captured network traffic.
-// It may appear on disk, because audit records contain vault names.
+// Vault is the name of the vault that holds the workload's secrets. Finding this name in captured
+// network traffic indicates a leak, so the name is long enough to rule out chance matches.
 const Vault = "vault-of-the-chaos-run"
 
 // The identities that the clients log in as.
@@ -37,9 +38,8 @@ const (
 // callTimeout is the timeout of one API call.
 const callTimeout = 4 * time.Second
 
-// passwordTimeout is the timeout of a password login. The leader hashes the password with Argon2id,
-// which can take seconds on a busy machine. A canceled login counts as a failed attempt, and
-// several of these lock the account for a while.
+// passwordTimeout is the timeout of a password login. It is long because password hashing is slow
+// on a busy machine, and repeated timeouts would lock the account.
 const passwordTimeout = 15 * time.Second
 
 // Workload runs clients until their context ends.
@@ -47,11 +47,15 @@ type Workload struct {
 	Record *history.Recorder
 	// Connect returns a client with this token, or an unauthenticated client if token is empty.
 	Connect func(token string) (*client.Client, error)
-	Admin   string // token of a user with the SecurityEngineer role
-	Keys    int
-	Redis   *testbed.Redis // nil disables rotations and leases
+	// ConnectJob returns a client for a job. The `host` argument selects the source IP address.
+	// Clients with different addresses have separate rate limits for failed logins.
+	ConnectJob func(host byte) (*client.Client, error)
+	Admin      string // token of a user with the SecurityEngineer role
+	Keys       int
+	Redis      *testbed.Redis // nil disables rotations and leases
 
-	mark string // prefix of all written values
+	mark   string      // prefix of all written values
+	signer jose.Signer // signs the JWTs of jobs
 
 	mu       sync.Mutex
 	canaries []string // passwords that the cluster has generated
@@ -86,7 +90,11 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if err := w.setupLeases(ctx, c); err != nil {
 		return err
 	}
-	if err := w.setupPipeline(ctx, c); err != nil {
+	if err := createPipeline(ctx, c, pipeline, runner,
+		&hizov1.PipelineVariable{Name: variable, Reference: reference(Vault + "/k0")}); err != nil {
+		return err
+	}
+	if err := w.setupStarts(ctx, c); err != nil {
 		return err
 	}
 	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
@@ -96,8 +104,8 @@ func (w *Workload) Setup(ctx context.Context) error {
 	return err
 }
 
-// password is the password of the test user that Workload.revocations logs in. Hard-coding it is
-// safe, because the cluster is deleted after the run.
+// password is the password of the test user whose tokens are revoked during a run. Hard-coding it
+// is safe, because the cluster is deleted afterward.
 const password = "correct horse battery staple, thirty-two"
 
 // Canaries returns strings that must not appear on disks or in the network traffic. The first
@@ -151,6 +159,8 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	wg.Go(func() { w.logins(ctx) })
 	wg.Go(func() { w.leases(ctx, rand.New(rand.NewPCG(seed, 300))) })
 	wg.Go(func() { w.runPipelines(ctx) })
+	wg.Go(func() { w.sweeps(ctx, seed) })
+	wg.Go(func() { w.thefts(ctx, rand.New(rand.NewPCG(seed, 500))) })
 	wg.Go(func() { w.backups(ctx) })
 	wg.Go(func() { w.witness(ctx) })
 	wg.Wait()
@@ -183,12 +193,8 @@ func readOutcome(e history.Event, err error) history.Event {
 
 // pause backs off briefly after a failed call, so that a client does not spin on errors.
 func pause(ctx context.Context, e history.Event) {
-	if e.Outcome == history.OK {
-		return
-	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(30 * time.Millisecond):
+	if e.Outcome != history.OK {
+		sleep(ctx, 30*time.Millisecond)
 	}
 }
 
@@ -318,11 +324,9 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 		return nil, err
 	}
 	defer anonymous.Close()
-	key := make([]byte, 32)
-	_, _ = crand.Read(key)
 	e := w.Record.Begin(history.Event{Client: name, Kind: history.Login})
 	login, err := anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: workload, SecretId: id.GetSecretId(), ClientKey: key,
+		Workload: workload, SecretId: id.GetSecretId(), ClientKey: clientKey(),
 	})
 	w.Record.End(outcome(e, err))
 	if err != nil {
@@ -334,7 +338,7 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 // inject makes one Inject call and decrypts the result. The `value` callback extracts the secret
 // value, its version and its audit sequence number from the response.
 func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event, request *hizov1.InjectRequest,
-	value func(*hybrid.Key, *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error)) history.Event {
+	value func(*hybrid.Receiver, *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error)) history.Event {
 	key, err := hybrid.NewKey()
 	if err != nil {
 		return e
@@ -346,7 +350,11 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 	r, err := c.Secrets().Inject(call, request)
 	if e = readOutcome(e, err); err == nil {
 		var v secret.Bytes
-		if v, e.Version, e.Audit, err = value(key, r); err != nil {
+		from, err := inject.NewReceiver(key, r.GetResponseKey())
+		if err == nil {
+			v, e.Version, e.Audit, err = value(from, r)
+		}
+		if err != nil {
 			e.Reason = "OTHER: " + err.Error()
 		}
 		e.Value = string(v.Reveal())
@@ -358,9 +366,9 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history.Event, path string) history.Event {
 	request := &hizov1.InjectRequest{Refs: []*hizov1.InjectRequest_Ref{{Vault: Vault, Path: path, Field: "v"}}}
 	return w.inject(ctx, c, e, request,
-		func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
+		func(from *hybrid.Receiver, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
 			v := r.GetValues()[0]
-			value, err := inject.OpenValue(key, inject.Target{
+			value, err := inject.OpenValue(from, inject.Target{
 				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Vault: Vault, Path: path, Field: "v",
 				Version: v.GetVersion(),
 			}, v.GetSealed())

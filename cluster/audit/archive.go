@@ -9,10 +9,9 @@ import (
 	"strings"
 )
 
-// objectSuffix is the file name suffix of archive objects. An archive has one directory per audit
-// log. Each object in that directory is an export of a range of records, which has a Start in its
-// header and ends at a checkpoint. The ranges may overlap, because a new leader or an operator may
-// resend records.
+// objectSuffix is the file name suffix of archive objects. Each object is an export of a range of
+// audit records, and ends at a checkpoint. The ranges of different objects may overlap, because
+// records can be resent.
 
 const objectSuffix = ".jsonl"
 
@@ -25,12 +24,12 @@ func ObjectName(origin string, from, to uint64) string {
 	return fmt.Sprintf("%s/%016d-%016d-%s%s", log, from, to-1, rand.Text()[:12], objectSuffix)
 }
 
-// VerifyArchive verifies all objects in the archive directory of one audit log, starting from the
-// given state. It checks that no record is missing between that state and the last object. The
-// error wraps a *VerifyError if an object fails verification or records are missing.
+// VerifyArchive verifies all objects in the archive directory of one audit log, continuing from the
+// state given in `from`. The error wraps a *VerifyError if an object is invalid or the records have
+// a gap.
 //
-// If the state is Trust.InitialState, the archive may begin at any record, and Report.First is that
-// record's sequence number. Report.Records is the number of distinct records after the state, even
+// If `from` is the result of Trust.InitialState, the archive may begin at any record. Report.First
+// gives that record's sequence number. Report.Records counts each newly verified record once, even
 // if objects overlap.
 func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	entries, err := fs.ReadDir(dir, ".")
@@ -65,8 +64,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	return all, nil
 }
 
-// verifyObject verifies an archive object, continuing from the given state. If the object ends
-// before the position of that state, it is verified from Trust.InitialState instead.
+// verifyObject verifies an archive object, continuing from the given state. If the state is already
+// past the object's last record, verification starts from Trust.InitialState instead.
 func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	var first, last uint64
 	if _, err := fmt.Sscanf(name, "%d-%d-", &first, &last); err != nil {

@@ -24,9 +24,9 @@ type BackupReport struct {
 	State  State  // state of the audit log at the checkpoint that covers the backup's audit record
 }
 
-// VerifyBackup reads a whole backup and verifies it offline, without any key. A backup is valid if
-// it has a record in the audit log of the trusted cluster, and a majority of the cluster's members
-// signed that log. VerifyBackup cannot detect whether a newer backup exists.
+// VerifyBackup reads a whole backup and verifies it offline, without any secret key. A backup is
+// valid if the trusted cluster's audit log records it, and a majority of the members signed that
+// log. VerifyBackup cannot detect whether a newer backup exists.
 func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	file, err := backup.NewReader(r)
 	if err != nil {
@@ -73,8 +73,7 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	if record.Action != actionBackup || record.Outcome != outcomeOK || !strings.Contains(record.Detail, wantDetail) {
 		return fmt.Errorf("record %d of the audit log is not about this file", record.Seq)
 	}
-	// Check that the audit log inside the backup is a prefix of the log that the members signed. A
-	// restore relies on this check when it compares the backup's log with an older checkpoint.
+	// Check that the audit log inside the backup is a prefix of the log that the members signed.
 	if len(b.Header.Root) != tlog.HashSize || b.Header.Records == 0 || b.Header.Records > record.Seq {
 		return errors.New("its header names no audit log that ended before the backup")
 	}
@@ -89,13 +88,13 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	return nil
 }
 
-// followChain verifies a chain of checkpoints, starting from a record that the trust file confirms.
-// Each checkpoint comes with the records that added or removed members before it. As in Verify,
-// those records determine who must sign the next checkpoint.
+// followChain verifies a chain of checkpoints, starting from a record whose hash is in the trust
+// file. Each link also holds the records that added or removed members. Those records determine who
+// must sign the next checkpoint.
 //
-// A chain contains only the membership records, not the whole log, so followChain cannot detect an
-// omitted membership record. To exploit that, an attacker needs the signatures of a majority of the
-// earlier members. Those signatures would be enough to forge the whole log anyway.
+// followChain cannot detect that a membership record was omitted from the chain. This is harmless:
+// to exploit an omission, an attacker needs the keys of a majority of the earlier members, and
+// could then forge the whole log anyway.
 func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	state := trust.InitialState()
 	live := Signers{}
@@ -226,9 +225,9 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	return nil
 }
 
-// checkQuorum checks that a majority of s.Signers signed the checkpoint n. That is impossible if
-// too many of those members have since been removed. In that case, verification can continue only
-// if the trust file lists the hash of the removal record.
+// checkQuorum checks that a majority of s.Signers signed the checkpoint n. If a removal left too
+// few signers for a majority, it checks instead that the trust file lists the removal record's
+// hash.
 func (s *State) checkQuorum(n Note, live Signers) error {
 	err := n.CheckSignatures(s.Signers, live)
 	if err == nil || s.removal == nil || n.CheckSignatures(live, nil) != nil {
@@ -273,8 +272,7 @@ func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 }
 
 // parseSigner parses the Detail field of a membership record, which has the form "cluster=HEX
-// node=ID key=BASE64". For a restore record it also returns the ID of the restore, which becomes
-// part of the audit log's new name (see State.Origin).
+// node=ID key=BASE64". For a restore record, it also returns the ID of the restore.
 func parseSigner(action, detail string) (cluster, node string, key []byte, restore string, err error) {
 	if action != actionRestore {
 		cluster, node, key, err = parseMember(detail)

@@ -137,9 +137,9 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 	return nil
 }
 
-// CheckSignatures checks that a majority of the nodes in signers signed the note, and that every
-// signature on it is valid. The `newer` argument holds the members after a membership change. A
-// node that appears only in that argument may also sign, but does not count toward the majority.
+// CheckSignatures checks that every signature on the note is valid, and that a majority of the
+// nodes in `signers` signed it. Nodes that appear only in `newer`, the membership after a change,
+// may sign but do not count toward the majority.
 func (n Note) CheckSignatures(signers, newer Signers) error {
 	text := n.Text()
 	seen := make(map[string]bool)

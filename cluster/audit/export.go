@@ -140,17 +140,35 @@ func appendLeafLine(b, leaf []byte, r *Record, h tlog.Hash) []byte {
 	b = appendString(append(b, `,"resource":`...), r.Resource)
 	b = strconv.AppendUint(append(b, `,"version":`...), uint64(r.Version), 10)
 	b = appendString(append(b, `,"decision":`...), DecisionText(r.Decision))
-	b = append(b, `,"policies":[`...)
-	for i, p := range r.Policies {
+	b = appendStrings(append(b, `,"policies":`...), r.Policies)
+	b = appendString(append(b, `,"outcome":`...), OutcomeText(r.Outcome))
+	b = appendString(append(b, `,"detail":`...), r.Detail)
+	b = strconv.AppendUint(append(b, `,"count":`...), uint64(max(1, r.Count)), 10)
+	before := `,"parts":[`
+	for _, p := range r.Parts {
+		b = appendString(append(append(b, before...), `{"action":`...), p.Action)
+		b = appendString(append(b, `,"resource":`...), p.Resource)
+		b = strconv.AppendUint(append(b, `,"version":`...), uint64(p.Version), 10)
+		b = appendStrings(append(b, `,"policies":`...), p.Policies)
+		b = appendString(append(b, `,"detail":`...), p.Detail)
+		b, before = append(b, '}'), ","
+	}
+	if len(r.Parts) > 0 {
+		b = append(b, ']')
+	}
+	return append(b, "}\n"...)
+}
+
+// appendStrings appends a JSON array of strings.
+func appendStrings(b []byte, list []string) []byte {
+	b = append(b, '[')
+	for i, s := range list {
 		if i > 0 {
 			b = append(b, ',')
 		}
-		b = appendString(b, p)
+		b = appendString(b, s)
 	}
-	b = appendString(append(b, `],"outcome":`...), OutcomeText(r.Outcome))
-	b = appendString(append(b, `,"detail":`...), r.Detail)
-	b = strconv.AppendUint(append(b, `,"count":`...), uint64(max(1, r.Count)), 10)
-	return append(b, "}\n"...)
+	return append(b, ']')
 }
 
 // appendString appends a JSON string.
@@ -181,10 +199,9 @@ func LeafOfLine(line []byte) ([]byte, bool) {
 type Trust struct {
 	Cluster string
 	Genesis tlog.Hash
-	// Restores are the hashes of records that change the signers without the signatures of a
-	// majority of the previous members. The verifier cannot check such records, so it accepts only
-	// those listed here. They result from a restore from a backup, a recovery from quorum loss, or
-	// the removal of so many signers that no majority remains.
+	// Restores lists the hashes of membership changes that are trusted without signatures from a
+	// majority of the previous members. Such a change is a restore from a backup, a recovery from
+	// quorum loss, or a removal that leaves no majority.
 	Restores []tlog.Hash
 }
 

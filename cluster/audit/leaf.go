@@ -32,6 +32,31 @@ type Record struct {
 	Count      uint32 // number of identical attempts that this record summarizes; 0 means 1
 	Generation uint32 // generation of the key that encrypts Sealed
 	Sealed     []byte // encrypted part of the record, with fields such as the client address
+	Parts      []Part // additional actions logged in this record, such as each secret given to a starting job
+}
+
+// Part is an additional action in an audit record. It shares the principal, the time and all other
+// fields with the enclosing Record.
+type Part struct {
+	Action   string
+	Resource string
+	Version  uint32
+	Policies []string
+	Detail   string
+}
+
+// Expand returns one record per action: first a copy of r with Parts cleared, and then one record
+// for each element of r.Parts. All have the same Seq. Do not compute Merkle tree leaves from the
+// expanded records.
+func (r Record) Expand() []Record {
+	parts := r.Parts
+	r.Parts = nil
+	all := append(make([]Record, 0, 1+len(parts)), r)
+	for _, p := range parts {
+		r.Action, r.Resource, r.Version, r.Policies, r.Detail = p.Action, p.Resource, p.Version, p.Policies, p.Detail
+		all = append(all, r)
+	}
+	return all
 }
 
 // ErrLeaf means that the input is not a validly encoded audit record.
@@ -41,9 +66,11 @@ var ErrLeaf = errors.New("not an audit leaf of a known format")
 // (fsm.AuditRecord.LeafBytes):
 //
 //	format ‖ sealed ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖
-//	policies ‖ outcome ‖ detail ‖ count ‖ generation
+//	policies ‖ outcome ‖ detail ‖ count ‖ generation [ ‖ parts ]
+//	part: action ‖ resource ‖ version ‖ policies ‖ detail
 //
-// Integers are unsigned varints of minimal length. Strings and lists are length-prefixed.
+// Integers are unsigned varints of minimal length. Strings and lists are length-prefixed. An empty
+// list of parts is left out.
 const leafFormat = 1
 
 // Leaf returns the canonical bytes of a record.
@@ -58,14 +85,28 @@ func (r *Record) Leaf() []byte {
 	b = appendText(b, r.Resource)
 	b = binary.AppendUvarint(b, uint64(r.Version))
 	b = append(b, r.Decision)
-	b = binary.AppendUvarint(b, uint64(len(r.Policies)))
-	for _, p := range r.Policies {
-		b = appendText(b, p)
-	}
+	b = appendTexts(b, r.Policies)
 	b = append(b, r.Outcome)
 	b = appendText(b, r.Detail)
 	b = binary.AppendUvarint(b, uint64(r.Count))
-	return binary.AppendUvarint(b, uint64(r.Generation))
+	b = binary.AppendUvarint(b, uint64(r.Generation))
+	if len(r.Parts) > 0 {
+		b = binary.AppendUvarint(b, uint64(len(r.Parts)))
+	}
+	for _, p := range r.Parts {
+		b = appendText(appendText(b, p.Action), p.Resource)
+		b = binary.AppendUvarint(b, uint64(p.Version))
+		b = appendText(appendTexts(b, p.Policies), p.Detail)
+	}
+	return b
+}
+
+func appendTexts(b []byte, list []string) []byte {
+	b = binary.AppendUvarint(b, uint64(len(list)))
+	for _, s := range list {
+		b = appendText(b, s)
+	}
+	return b
 }
 
 func appendText(b []byte, s string) []byte {
@@ -84,16 +125,17 @@ func ParseLeaf(leaf []byte) (Record, error) {
 	}
 	r.Seq, r.Index, r.Time = d.uvarint(), d.uvarint(), int64(d.uvarint())
 	r.Principal, r.Action, r.Resource = string(d.readBytes()), string(d.readBytes()), string(d.readBytes())
-	r.Version, r.Decision = d.uvarint32(), d.readByte()
-	if n := d.uvarint(); n > uint64(len(d.rest)) {
-		d.bad = true
-	} else if n > 0 {
-		r.Policies = make([]string, n)
-		for i := range r.Policies {
-			r.Policies[i] = string(d.readBytes())
+	r.Version, r.Decision, r.Policies = d.uvarint32(), d.readByte(), d.readTexts()
+	r.Outcome, r.Detail, r.Count, r.Generation = d.readByte(), string(d.readBytes()), d.uvarint32(), d.uvarint32()
+	if len(d.rest) > 0 {
+		n := d.uvarint()
+		d.bad = d.bad || n == 0 // an empty list must be left out
+		for ; n > 0 && !d.bad; n-- {
+			r.Parts = append(r.Parts, Part{
+				string(d.readBytes()), string(d.readBytes()), d.uvarint32(), d.readTexts(), string(d.readBytes()),
+			})
 		}
 	}
-	r.Outcome, r.Detail, r.Count, r.Generation = d.readByte(), string(d.readBytes()), d.uvarint32(), d.uvarint32()
 	if d.bad || len(d.rest) > 0 {
 		return Record{}, ErrLeaf
 	}
@@ -133,6 +175,13 @@ func (d *reader) readByte() uint8 {
 }
 
 func (d *reader) readBytes() []byte { return d.take(d.uvarint()) }
+
+func (d *reader) readTexts() (list []string) {
+	for n := d.uvarint(); n > 0 && !d.bad; n-- {
+		list = append(list, string(d.readBytes()))
+	}
+	return list
+}
 
 func (d *reader) take(n uint64) []byte {
 	if d.bad || n > uint64(len(d.rest)) {

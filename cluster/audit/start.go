@@ -18,8 +18,8 @@ type Start struct {
 	// Edge holds the root hashes of the complete Merkle subtrees over the preceding records,
 	// largest first.
 	Edge []tlog.Hash `json:"edge,omitempty"`
-	// Chain is a list of signed checkpoints. It leads from a record that the trust file confirms to
-	// the first checkpoint that covers all records before the export.
+	// Chain is a list of signed checkpoints. It starts at a record whose hash is in the trust file.
+	// It ends with the first checkpoint that covers all records preceding the export.
 	Chain []backup.Link `json:"chain"`
 }
 
@@ -32,10 +32,9 @@ func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Wr
 	return e, e.line(h)
 }
 
-// applyStart moves the verifier to the sequence number at which the export begins. If the verifier
-// is resuming from an earlier state, it keeps the cluster members of that state. It does not take
-// them from s.Chain, because a chain could omit a membership record (see followChain). The hashes
-// in s.Edge are trusted only after the tree built on them matches a signed root hash.
+// applyStart advances the verifier to the sequence number at which the export begins. The hashes in
+// s.Edge stay untrusted until they lead to a signed root hash. A resumed verification keeps its own
+// member list, because s.Chain could omit a membership change.
 func (v *verifier) applyStart(from uint64, s *Start) error {
 	state, root, err := followChain(s.Chain, v.state.trust())
 	if err != nil {
@@ -57,8 +56,8 @@ func (v *verifier) applyStart(from uint64, s *Start) error {
 	return v.checkKnownRoot()
 }
 
-// checkKnownRoot checks that the tree's root hash equals the signed root hash v.root. It does
-// nothing unless the tree has exactly v.known records, the size for which that hash was signed.
+// checkKnownRoot compares the tree's root hash with the signed root hash v.root. It does nothing
+// unless the tree's size equals v.known, the size that was signed.
 func (v *verifier) checkKnownRoot() error {
 	if v.tree.size != v.known {
 		return nil

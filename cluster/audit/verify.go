@@ -48,8 +48,8 @@ type State struct {
 	// Origin).
 	Restore string `json:"restore,omitempty"`
 
-	// hash of the last member removal record after the newest checkpoint; nil if there is none or
-	// the trust file lists it
+	// removal is the hash of the latest member removal record after the newest checkpoint. It is
+	// nil if there was no removal, or if the trust file already lists the hash.
 	removal *tlog.Hash
 }
 
@@ -71,14 +71,14 @@ type Report struct {
 // maxLine is the maximum length of an export line, in bytes. Every audit record is smaller.
 const maxLine = 4 << 20
 
-// Verify checks an export of the audit log, starting from a state that the caller trusts. It checks
-// that a majority of the members signed the Merkle tree of the records, and that an earlier record
-// added each signer as a member. Any modified byte is detected. Verify returns a *VerifyError if
-// the export is invalid. Any other error comes from the reader.
+// Verify checks an export of the audit log, starting from a state that the caller trusts. A
+// majority of the members must have signed the records' Merkle tree, and each signer must have
+// become a member in an earlier record. Any modified byte is detected. An invalid export yields a
+// *VerifyError, and any other error is a read error.
 //
-// If the given state is Trust.InitialState, an export whose header has a Start may begin at any
-// record, and Report.First is that record's sequence number. With any other state, the export must
-// begin at or before the first record that the state does not cover.
+// For a first verification, pass the result of Trust.InitialState as `from`. An export with
+// Header.Start set may then begin at any record, whose sequence number is returned in Report.First.
+// With any other state, the export must continue from that state without a gap.
 func Verify(r io.Reader, from State) (Report, error) {
 	return VerifyWithProgress(r, from, func(State) error { return nil })
 }
@@ -109,12 +109,11 @@ type verifier struct {
 	live  Signers // cluster members as of the newest record
 	tree  tree
 
-	// The fields known and root are the size and root hash of a Merkle tree whose signatures were
-	// already verified. The first `known` records of the log are authentic if they hash to that
-	// root.
+	// `known` is the size, and `root` the root hash, of a Merkle tree whose signatures were already
+	// verified. The first `known` records are authentic if they hash to `root`.
 	known uint64
 	root  tlog.Hash
-	note  string // signed checkpoint of the already verified tree, if the export's header contained it
+	note  string // signed checkpoint for `known` and `root`, if it came from the export's header
 
 	first     uint64
 	firstTime int64

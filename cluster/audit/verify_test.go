@@ -470,6 +470,9 @@ func FuzzParseLeaf(f *testing.F) {
 		Sealed: []byte{1}, Decision: 1, Outcome: 1,
 	}
 	f.Add(r.Leaf())
+	f.Add(append(r.Leaf(), 0))
+	r.Parts = []audit.Part{{Action: "inject", Resource: "ml/db", Version: 2, Policies: []string{"a"}, Detail: "d"}, {}}
+	f.Add(r.Leaf())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, leaf []byte) {
 		r, err := audit.ParseLeaf(leaf)

@@ -74,9 +74,8 @@ const tempSuffix = ".tmp"
 // by a node that crashed.
 const staleAge = 24 * time.Hour
 
-// Syncing or deleting a large file all at once can block other writes to the same disk, including
-// those of the Raft log. So a backup file is synced after every syncStep bytes written, and is
-// deleted by truncating it freeStep bytes at a time.
+// Syncing or deleting a large file at once can stall Raft log writes on the same disk. A backup
+// file is therefore synced every syncStep bytes, and deleted freeStep bytes at a time.
 const (
 	syncStep = 512 << 10
 	freeStep = 4 << 20
@@ -160,8 +159,8 @@ func remove(ctx context.Context, path string) error {
 	return nil
 }
 
-// uncached is a file that is kept out of the page cache. Writing a backup then does not evict the
-// node's database from memory, and verifying a backup reads what is really on the disk.
+// uncached is a file that is kept out of the page cache. This way, writing a backup does not evict
+// the node's database from the cache, and verification reads from the disk.
 type uncached struct {
 	file *os.File
 	read int64

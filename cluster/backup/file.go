@@ -11,17 +11,18 @@
 //	proof                     one line of JSON (Proof)
 //	sha256 HEX LF             of everything before this line; it shows accidental damage
 //
-// The chunks hold a snapshot in the format that nodes send to each other (package fsm). They are
-// encrypted with a key generated for this file. That key is encrypted to the key holders' public
-// key, so decrypting a backup takes as many key holders as unsealing the cluster. The encryption of
-// each chunk also authenticates the header, the chunk's number, and a flag that marks the last
-// chunk.
+// The chunks hold a snapshot of the state (see package fsm), encrypted with a new file key for each
+// backup. The file key is encrypted to the key holders' public key. Decrypting a backup therefore
+// takes as many key shares as unsealing the cluster. Each chunk's associated data covers the
+// header, the chunk number, and a last-chunk flag.
 //
-// The digest of a backup is the SHA-256 of everything before the proof. The cluster writes the
-// digest to an audit record, and the proof links that record to checkpoints that a majority of the
-// members signed. Anyone who trusts the first audit record can therefore verify that the cluster
-// wrote this file, without access to the cluster or a key. The record also contains a MAC that can
-// be computed only with the root key. A restore checks that MAC as well.
+// The digest of a backup is the SHA-256 of everything before the proof. The cluster stores the
+// digest in an audit record. The proof shows that a majority of the members signed an audit log
+// containing that record. Anyone with the cluster's trust file can therefore verify the backup
+// offline.
+//
+// The audit record also contains a MAC that can be computed only with the root key. A restore
+// checks the MAC as well.
 //
 // Only a complete file can be verified or restored.
 package backup
@@ -86,8 +87,8 @@ type Header struct {
 
 	Threshold  int `json:"key_holders_needed"`
 	KeyHolders int `json:"key_holders"`
-	// Deal holds public commitments to the key holders' shares, with which a restore detects a
-	// wrong share.
+	// Deal holds public commitments to the key holders' shares. A restore uses the commitments to
+	// detect a wrong share.
 	Deal []byte `json:"key_holders_deal"`
 	Key  []byte `json:"key"` // encryption key of this file, itself encrypted to the key holders' public key
 }
@@ -97,7 +98,8 @@ type Proof struct {
 	MAC    []byte   `json:"mac"`
 	Record []byte   `json:"record"` // encoded audit record that contains the file's digest and the MAC
 	Path   [][]byte `json:"path"`   // Merkle proof that the last checkpoint of Chain includes Record
-	// Merkle proof that the last checkpoint of Chain extends the audit log in the backup
+	// Prefix is the Merkle proof that the audit log in the backup is a prefix of the log at the
+	// last checkpoint in Chain.
 	Prefix [][]byte `json:"prefix"`
 	Chain  []Link   `json:"chain"` // signed checkpoints, oldest first; the last checkpoint covers Record
 }
@@ -120,8 +122,7 @@ type Signature struct {
 	Signature []byte `json:"signature"`
 }
 
-// Leaf is an audit record with the Merkle proof that the checkpoint of the enclosing Link includes
-// it.
+// Leaf is an audit record, with a Merkle proof of its inclusion in the enclosing Link's checkpoint.
 type Leaf struct {
 	Leaf []byte   `json:"leaf"`
 	Seq  uint64   `json:"seq"`
@@ -288,7 +289,7 @@ type Reader struct {
 	header Header
 	sum    [32]byte // SHA-256 of the header's line
 	number uint64
-	chunks [2][]byte // two ciphertext buffers; Reader.next alternates between them
+	chunks [2][]byte // ciphertext buffers, used in turn so that the previous chunk stays valid
 	ended  bool
 	digest [32]byte
 }
@@ -350,8 +351,8 @@ func (e *Reader) readLine(limit int) ([]byte, error) {
 	}
 }
 
-// next returns the ciphertext of the next chunk, or nil after the last one. The result stays valid
-// until next has been called two more times.
+// next returns the ciphertext of the next chunk, or nil after the last chunk. The returned slice
+// stays valid during the following call, and is overwritten by the call after that.
 func (e *Reader) next() ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(e.in, head[:]); err != nil {
@@ -389,8 +390,8 @@ func (e *Reader) Skip() error {
 	return nil
 }
 
-// Proof reads the proof that follows the snapshot in the file. It also returns the file's digest,
-// which the caller must check against the proof.
+// Proof reads the proof section, which follows the snapshot in the file. It also returns the file's
+// digest. The caller must check the digest against the proof.
 func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	if !e.ended {
 		return p, digest, errors.New("the proof follows the state: read the state first")

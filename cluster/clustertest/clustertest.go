@@ -92,9 +92,9 @@ func (c *Clock) Now() time.Time { return time.Now().Add(time.Duration(c.ahead.Lo
 // Advance sets the clock forward, or back if d is negative.
 func (c *Clock) Advance(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// Loopback returns a loopback address for the nodes of one cluster. If all clusters used 127.0.0.1,
-// another process could take the port of a stopped node, and the node could not be restarted. If
-// the system has only the address 127.0.0.1, Loopback returns that.
+// Loopback returns a random loopback address for one test cluster, so that other processes do not
+// take the port of a stopped node. It falls back to 127.0.0.1 if the system has no other loopback
+// address.
 func Loopback() string {
 	own := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 	l, err := net.Listen("tcp", own+":0")
@@ -269,9 +269,9 @@ func (c *Cluster) Approve(id string) {
 	})
 }
 
-// Must commits a command on the leader, and fails the test unless the result is CodeOK. If the
-// leader changes meanwhile, Must proposes the command again, and treats CodeExists as proof that
-// the first attempt succeeded.
+// Must commits a command on the leader, and fails the test unless the result is CodeOK. It retries
+// if the leader changes. If an earlier attempt may have been committed, CodeExists also counts as
+// success.
 func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -389,8 +389,8 @@ func (c *Cluster) Stop(n *Node) {
 	n.stop(ctx)
 }
 
-// Kill stops a node as SIGKILL would. It closes the node's connections first, so that a leader
-// cannot transfer leadership, and it discards the state that a graceful shutdown flushes to disk.
+// Kill stops a node as SIGKILL would: without a leadership transfer, and without flushing its state
+// to disk.
 func (c *Cluster) Kill(n *Node) {
 	c.T.Helper()
 	if !n.running {

@@ -1,16 +1,16 @@
 // Package lease creates and drops the database users behind dynamic secrets. Each lease
 // (fsm/lease.go) has one user, which is dropped when the lease expires or is revoked.
 //
-// Crash recovery:
+// The following rules handle a crash of the leader.
 //
-//   - A user is created between two log records, which set the lease to "creating" and to "active".
-//
+// A user is created between two log records, which set the lease to "creating" and to "active".
 // After a crash in between, the lease expires at its deadline, and the user is dropped if it
 // exists.
-//   - The current leader retries dropping a user until the outcome is committed.
-//   - A call from a stopped leader may still reach the database server late. So a user whose
 //
-// creation was never confirmed is dropped a second time, minutes later.
+// The current leader retries dropping a user until the outcome is committed.
+//
+// A stopped leader's request to create a user may reach the database server late. So if the
+// creation was never confirmed, the user is dropped a second time, minutes later.
 package lease
 
 import (

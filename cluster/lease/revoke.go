@@ -19,10 +19,10 @@ var errTampered = errors.New("the lease or its role was changed outside the clus
 
 // RunLeaderTask expires the leases that are due and drops their users, until ctx is done. It runs
 // two goroutines:
-//
-//	sweep     one goroutine puts leases that are due into the queue of their server. One batch is in flight at a time, so that
-//	          other requests still get into the log, however many leases end together.
-//	dispatch  another starts a goroutine for each server whose queue is due. A server that is down holds up its own queue only.
+//   - `sweep` moves due leases to their database server's revocation queue. It commits one batch at
+//     a time, so that a mass expiry does not starve other requests.
+//   - `dispatch` starts a worker for each queue with due leases, so that a server that is down
+//     delays only its own queue.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -30,9 +30,9 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// waitForWork sleeps for Config.MinInterval, and then waits until either channel is signaled or one
-// minute has passed. If `known` is true, it also stops waiting at the cluster time `until`. It
-// returns false if ctx is done.
+// waitForWork sleeps for Config.MinInterval, and then waits up to one minute for a signal on either
+// channel. If the `known` argument is true, the `until` argument is an additional deadline, in
+// cluster time. waitForWork returns false if ctx is done.
 func (e *Engine) waitForWork(
 	ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool,
 ) bool {
@@ -133,10 +133,9 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	}
 }
 
-// drainQueue drops the users that are due for revocation at one database server. It scans the queue
-// with a cursor, and returns to the front only after it reaches the end. Reading each batch from
-// the front would be slow, because the storage engine would have to skip the deletion markers of
-// all earlier batches.
+// drainQueue drops the users that are due for revocation at one database server. Each batch
+// continues where the previous batch ended. Starting from the front of the queue every time would
+// be slow, because the storage engine would have to skip all deleted entries.
 func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, server string) {
 	slot, handled := "", 0
 	down := map[[16]byte]outage{}
@@ -201,9 +200,9 @@ func (e *Engine) processBatch(
 	return err == nil
 }
 
-// Each lease role has a circuit breaker. After maxFailures failed calls and no successful call, the
-// role's remaining leases in the batch fail without contacting the database server. The role's
-// leases in later batches fail in the same way until outageDuration has passed.
+// Each lease role has a circuit breaker, which opens when maxFailures calls in a batch have failed
+// and none has succeeded. For the next outageDuration, dropping the role's users fails without
+// contacting the database server.
 const (
 	maxFailures    = 3
 	outageDuration = 30 * time.Second
@@ -217,10 +216,11 @@ type outage struct {
 }
 
 // dropBatch drops the database users of a batch of leases, with a few concurrent calls. Leases of
-// one role share the administrator's credentials and a circuit breaker, so a server that is down
-// costs a few timeouts, not thousands. The users are dropped in random order. In a fixed order, a
-// few users that cannot be dropped would open the circuit breaker every time, and the users after
-// them would never be tried.
+// one role share the administrator's credentials and a circuit breaker, which limits the timeouts
+// when a server is down.
+//
+// The order is random. Otherwise the same few failing users could open the circuit breaker every
+// time, and the remaining users would never be tried.
 func (e *Engine) dropBatch(ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage) []error {
 	results := make([]error, len(leases))
 	groups := map[[16]byte]*group{}

@@ -49,9 +49,9 @@ func openFile(path string, lock time.Duration) (backend, sizeIndex, error) {
 	return store, held, nil
 }
 
-// boltOptions returns the options for bbolt. Without NoFreelistSync, bbolt writes its whole free
-// list with every commit. With the default Timeout, it waits forever for a file that another
-// process has locked.
+// boltOptions returns the options for bbolt. NoFreelistSync keeps bbolt from writing its whole free
+// list with every commit. Timeout keeps it from waiting forever for a file that another process has
+// locked.
 func boltOptions(lock time.Duration) *bbolt.Options {
 	return &bbolt.Options{Timeout: lock, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType}
 }
@@ -242,8 +242,7 @@ func lockHolder(path string) (pid int, name string) {
 }
 
 // checksumBackend adds checksums to the values of Raft's stable store, and verifies them on reads.
-// It passes log entries through unchanged, because Store adds their checksums itself and verifies
-// them with readVerified.
+// Log entries pass through unchanged, because Store handles their checksums.
 type checksumBackend struct {
 	backend
 	path string

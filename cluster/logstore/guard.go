@@ -20,10 +20,9 @@ func (e *StalledError) Error() string {
 
 // guard runs a write, and exits the process if the write exceeds the deadline.
 //
-// If a leader's disk hangs, another raft goroutine keeps sending heartbeats, so no other node is
-// elected. Meanwhile raft's main loop is blocked in StoreLogs and cannot step down (raft issues 503
-// and 666). guard cannot just return an error: the write would continue, and could later append its
-// entries after newer ones.
+// Exiting lets another node take over. A leader whose disk hangs cannot step down, but keeps
+// sending heartbeats (hashicorp/raft issues 503 and 666). Returning an error would be unsafe,
+// because the hung write could still finish after newer writes.
 //
 // The deadline is measured as ten consecutive sleeps rather than one. If the whole process is
 // paused (SIGSTOP, a frozen container), the pause then uses up at most one sleep, and is not

@@ -12,9 +12,8 @@ import (
 )
 
 const (
-	// JournalBytes is the file size of a new journal. It limits the memory and disk space used by
-	// entries that have not been moved to bbolt yet. It also limits how long moving them keeps the
-	// disk busy.
+	// JournalBytes is the file size of a new journal. It limits how many entries can be waiting to
+	// be moved to bbolt, and so the memory and disk time that they need.
 	JournalBytes = 2 << 20
 	// minBufferSize is large enough for Go to page-align the buffer, which direct I/O requires.
 	minBufferSize = 64 << 10
@@ -25,10 +24,12 @@ const (
 // each time.
 //
 // The journal file has two halves. Appends fill one half, while a goroutine moves the entries of
-// the other half to bbolt. A move first stores the entries. It then updates the anchor, a value in
-// bbolt that marks the first journal record to replay at startup. After a crash between the two
-// steps, the next start stores the same entries again. That is harmless, because an entry is never
-// deleted or replaced while it can still be replayed.
+// the other half to bbolt.
+//
+// Moving entries takes two steps: storing them in bbolt, and advancing the position at which replay
+// starts (see the `anchor` type). After a crash between the steps, the same entries are stored
+// again. That is harmless, because those entries cannot have been deleted or replaced in the
+// meantime.
 type journal struct {
 	backend
 	path  string // path of the database
@@ -92,9 +93,9 @@ func (j *journal) open(held *sizeIndex, size int) error {
 	return err
 }
 
-// skipRecord moves all entries to bbolt and skips the next record number. Replay then ignores
-// anything that an incomplete write left under that number. If skipRecord fails, the caller must
-// write no further records, because it is unknown whether the skip reached the disk.
+// skipRecord skips the next record number, so that replay ignores a partly written record with that
+// number. It also moves all entries to bbolt. After an error, the caller must stop writing records,
+// because the skip may not have reached the disk.
 func (j *journal) skipRecord() error {
 	_ = j.awaitMove() // the error is ignored, because the move below retries the same entries
 	j.head.next++
@@ -143,17 +144,16 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// fits reports whether a record of this size fits into the current half of the journal. Such a
-// record needs no additional disk space, whereas a write to bbolt might.
+// fits reports whether a record of this size fits into the current half of the journal, so that
+// appending it needs no additional disk space.
 func (j *journal) fits(size int) bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	return j.file != nil && j.used+size <= (j.head.size-block)/2
 }
 
-// switchHalves makes appends continue in the inactive half of the journal file. It first waits
-// until that half's entries are in bbolt, and then starts moving the entries of the half that was
-// just filled.
+// switchHalves directs appends to the other half of the journal file, after waiting until it is
+// safe to overwrite. It also starts moving the newly written entries to bbolt in the background.
 func (j *journal) switchHalves() error {
 	if _ = j.awaitMove(); j.behind {
 		if err := j.flush(); err != nil {
@@ -279,8 +279,8 @@ func (j *journal) DeleteRange(from, to uint64) error {
 	return j.backend.DeleteRange(from, to)
 }
 
-// Close moves all entries to bbolt before it closes the files. If the last record stayed in the
-// journal and were later corrupted, replay would mistake it for a torn write and drop it.
+// Close moves all entries to bbolt, and then closes the files. The journal is left empty because
+// replay cannot tell a corrupted last record from an interrupted write, and would silently drop it.
 func (j *journal) Close() (err error) {
 	j.writing.Lock()
 	defer j.writing.Unlock()

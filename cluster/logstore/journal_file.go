@@ -28,8 +28,8 @@ type syncedFile interface {
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
 // readJournal verifies and reads the journal of the database at path. The `stored` argument is the
-// encoded anchor from the database, which says where to start reading. The returned anchor points
-// past the returned entries.
+// position at which to start reading, encoded as an `anchor`. The returned position follows the
+// last entry that was read.
 func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	a, err := decodeAnchor(stored)
 	if err != nil {
@@ -50,10 +50,9 @@ func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	return entries, a, nil
 }
 
-// unusedJournal checks the journal file of a database that does not refer to a journal yet. If the
-// file exists but was never written to, it returns an anchor (a reference to that file). If there
-// is no file, it returns nil. A file that has been written to is an error, because it means that
-// the database was lost or replaced.
+// unusedJournal checks for a leftover journal file that the database does not refer to. It returns
+// nil if there is no such file, and the file's anchor if the file is empty. A file with records is
+// an error, because it means that the database was lost or replaced.
 func unusedJournal(path string) (*anchor, error) {
 	file, err := os.ReadFile(JournalPath(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,9 +70,8 @@ func unusedJournal(path string) (*anchor, error) {
 	return nil, &CorruptError{Path: path, Err: fmt.Errorf("it is missing, or does not belong to %s", JournalPath(path))}
 }
 
-// createJournal creates an empty journal for the database at path. If an earlier attempt left an
-// empty journal, it reuses that file, because the database may refer to the file even though the
-// attempt reported an error.
+// createJournal creates an empty journal for the database at path. It reuses an empty journal left
+// by a failed attempt, because the database may already refer to that file.
 func createJournal(path string, size int) (*anchor, error) {
 	a, err := unusedJournal(path)
 	if err != nil {

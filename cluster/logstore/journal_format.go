@@ -150,9 +150,9 @@ func findRecords(file []byte, a anchor) (found []record) {
 	return found
 }
 
-// replay returns the entries of a journal, and the record number that follows its last complete
-// record. A record is written only after the previous record was synced. So a crash can leave only
-// the last record incomplete, and damage to any earlier record is reported as corruption.
+// replay returns the entries of a journal, and the number of the next record to write. A crash can
+// leave only the last record incomplete, because each record is synced before the next is written.
+// Damage to any earlier record is reported as corruption.
 func replay(file []byte, a anchor) (entries []*raft.Log, next uint64, err error) {
 	if len(file) != a.size {
 		return nil, 0, fmt.Errorf("the file has %d of %d bytes", len(file), a.size)

@@ -18,7 +18,7 @@ func sizeOf(e *raft.Log) int64 {
 // Indexes may have gaps.
 type sizeIndex struct {
 	list   []sizeEntry // entries sorted by log index
-	origin int64       // value of the running byte total (see sizeEntry.end) before the first entry
+	origin int64       // cumulative size in bytes before the first entry of the list; see sizeEntry.end
 }
 
 type sizeEntry struct {

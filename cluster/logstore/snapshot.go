@@ -15,14 +15,14 @@ import (
 //
 // The log conflicts with the snapshot if the entry at S is missing or has another term. This
 // happens after InstallSnapshot over a shorter or divergent log, and after raft.Restore. All
-// entries up to S are then invalid. GetLog hides them immediately, and the next write deletes them.
-// hashicorp/raft on its own would keep them. If this node later became leader, it could then send
-// them to a follower with the same divergent log.
+// entries up to S are then invalid, so GetLog hides them and the next write deletes them.
+// hashicorp/raft would keep the invalid entries, and could replicate them if this node became the
+// leader.
 //
-// After a conflict, GetLog returns an empty placeholder entry for index S, so that this node's
-// consistency check as a follower succeeds. A leader never replicates the placeholder. Before raft
-// sends entry S, it reads entry S-1. That entry is hidden, so raft sends the snapshot instead. If S
-// is 1 there is no earlier entry to hide, so GetLog returns no placeholder for index 1.
+// After a conflict, GetLog returns an empty placeholder for entry S, so that this node passes
+// Raft's consistency check as a follower. As a leader, the node never replicates the placeholder:
+// entry S-1 is missing, so Raft sends the snapshot instead. If S is 1, Raft would not look for an
+// earlier entry, so no placeholder is returned.
 
 // snapshotCheck caches whether the log matches a snapshot.
 type snapshotCheck struct {
@@ -31,9 +31,8 @@ type snapshotCheck struct {
 	purged      bool // whether the invalid entries have been deleted
 }
 
-// matchesSnapshot reports whether the log has an entry with the snapshot's index and term. It
-// caches the result per snapshot. The result cannot change, because no entry up to that index is
-// appended later, and a matching entry is never deleted.
+// matchesSnapshot reports whether the log has an entry with the snapshot's index and term. The
+// result cannot change for a given snapshot, so it is cached.
 func (s *Store) matchesSnapshot(index, term uint64) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

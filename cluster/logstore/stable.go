@@ -21,10 +21,10 @@ var (
 
 const voteFormat = 1
 
-// voteBuffer holds the term of a vote in memory until Raft also stores the vote's candidate. Raft
-// writes these as two separate values, first the term and then the candidate. A crash between the
-// two writes would pair the new term with the old candidate, and the node could vote twice in that
-// term (raft issue 661). So the store writes both as one value:
+// voteBuffer makes storing a vote atomic. Raft writes a vote's term and its candidate separately,
+// and a crash in between could let the node vote twice in one term (hashicorp/raft issue 661).
+// voteBuffer holds the term in memory until the candidate arrives, and the store then writes both
+// as one value:
 //
 //	LastVote -> format (1 byte) ‖ term (8 bytes, big endian) ‖ candidate
 //
@@ -38,10 +38,8 @@ type voteBuffer struct {
 // voteBuffer relies on.
 var errVoteOrder = errors.New("the candidate of a vote was stored before its term")
 
-// Set stores a value durably. If the current term cannot be written, Set exits the process with a
-// message about the disk. Raft would otherwise panic (raft.go, setCurrentTerm), with a stack trace
-// that does not point to the disk. If a vote cannot be written, Set returns the error, because raft
-// handles that case.
+// Set stores a value durably. If Raft's current term cannot be written, Set exits the process with
+// a clear message, because Raft would panic on that error. Other write errors are returned.
 func (s *Store) Set(key, value []byte) error {
 	switch string(key) {
 	case string(keyLastVoteTerm):

@@ -11,13 +11,12 @@
 // The newest entries are kept in a separate journal file until they are moved to the database
 // (journal.go).
 //
-// Crash safety: each write is one bbolt transaction or one journal record, so it is atomic. A
-// prefix of the log is deleted front to back in several transactions, so a crash leaves part of the
-// prefix, but never a hole. A conflicting suffix is deleted in one transaction, because a partly
-// deleted suffix would look like a valid log.
+// Each write is atomic: it is one bbolt transaction or one journal record. Old entries are deleted
+// oldest first, in several transactions, so a crash never leaves a hole in the log. Conflicting
+// entries at the end of the log are deleted in a single transaction.
 //
-// StoreLogs and DeleteRange document the state after a failed write. A write that exceeds its
-// deadline exits the process (see guard).
+// See StoreLogs and DeleteRange for the state of the log after a failed write. If a write exceeds
+// its deadline, the process exits.
 package logstore
 
 import (
@@ -160,10 +159,9 @@ func (s *Store) LastIndex() (uint64, error) { return s.cache.LastIndex() }
 // precedence. At the snapshot's last index S, GetLog then returns an empty entry with the
 // snapshot's term. Below S, it returns raft.ErrLogNotFound.
 //
-// Without this rule, a follower could be stuck forever (raft issue 697). After installing a
-// snapshot, raft keeps the divergent log and reads the term at S from that log. With the wrong
-// term, the follower rejects all further entries, and the leader sends the snapshot again.
-// snapshot.go explains why a leader never replicates the empty entry.
+// This rule works around hashicorp/raft issue 697. After installing a snapshot, Raft reads the term
+// at S from the old, conflicting log. With that wrong term, a follower would reject all further
+// entries.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := s.cfg.Snapshot(); at != 0 && index <= at {
 		agrees, err := s.matchesSnapshot(at, term)
@@ -186,11 +184,11 @@ func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log
 
 // StoreLogs appends entries. An error means that nothing was appended.
 //
-// A failed write may still have persisted its entries, so StoreLogs deletes them. Otherwise Raft,
-// which assumes that they do not exist, could write entries of a newer term at lower indexes. After
-// a restart, the leftover entries would make the log end in an older term than the node has
-// acknowledged, which breaks elections. If the entries cannot be deleted, the process exits, and
-// the next start reads what is really on disk.
+// A failed write may still have reached the disk, so StoreLogs deletes its entries. If that fails
+// too, the process exits.
+//
+// Leftover entries would be unsafe. Raft could later write entries of a newer term before them, and
+// after a restart the node would report an outdated last term in elections.
 func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
@@ -201,9 +199,9 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	return s.StorePrepared(entries)
 }
 
-// Prepare is the first step of StoreLogs, for one or more entries. It appends nothing, and rejects
-// entries if the disk is full. It reports whether the journal has reserved space for them, in which
-// case StorePrepared fails only on a disk error.
+// Prepare is the first step of StoreLogs. It checks for disk space and appends nothing. The list of
+// entries must not be empty. If the `reserved` result is true, the journal has room for the
+// entries, and StorePrepared can fail only on a disk error.
 func (s *Store) Prepare(entries []*raft.Log) (reserved bool, err error) {
 	if err := s.purgeInvalidated(); err != nil {
 		return false, err
@@ -235,9 +233,9 @@ func (s *Store) StorePrepared(entries []*raft.Log) error {
 	})
 }
 
-// checkDiskSpace rejects command entries while the disk is full. It still accepts Raft's internal
-// entries, which are small. A new leader must append such entries before it can confirm or transfer
-// its leadership.
+// checkDiskSpace rejects command entries while the disk is full. It still accepts Raft's small
+// internal entries, which a new leader must append before it can confirm or transfer its
+// leadership.
 func (s *Store) checkDiskSpace(entries []*raft.Log) error {
 	if s.cfg.Room == nil {
 		return nil
@@ -315,9 +313,8 @@ func (s *Store) deleteChunks(min, max uint64) error {
 	}
 }
 
-// deleteTail deletes the entries in [min, max] at the end of the log. If the deletion reports an
-// error but the entries are gone, it returns nil, because raft takes any error to mean that the
-// entries still exist.
+// deleteTail deletes the entries in [min, max] at the end of the log. It returns an error only if
+// the entries may still exist, because Raft assumes after any error that they do.
 func (s *Store) deleteTail(min, max uint64) error {
 	return s.guard("cut the tail of", func() error {
 		if err := s.cache.DeleteRange(min, max); err != nil {

@@ -77,7 +77,7 @@ type StatusReply struct {
 	DiskLow bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"` // the node has too little disk space to lead
 	// the node's public key (PKIX) for TLS with clients; the leader issues a certificate for it
 	ServingKey    []byte `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"`
-	Preferred     bool   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"` // the node is configured as a preferred leader, and that setting is not suspended
+	Preferred     bool   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"` // the node is currently a preferred leader (see Config.PreferredLeader)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -308,8 +308,8 @@ func (*KeepLeadReply) Descriptor() ([]byte, []int) {
 
 type ClockRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If state is set, the called node waits until its own fsm.Store.ClockState has this value. Its
-	// signature then covers the value too.
+	// Optional version of the replicated state (fsm.Store.ClockState). The called node waits until it
+	// has reached this version, and signs the version along with the time.
 	State         []byte `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -921,7 +921,8 @@ type TakeRootRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	CallKey []byte                 `protobuf:"bytes,1,opt,name=call_key,json=callKey,proto3" json:"call_key,omitempty"`
 	Sealed  []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"` // the root key, encrypted to the public key that the CallKey RPC returned
-	// Raft index of the record of the unseal; the called node waits until it has applied that record
+	// Raft index at which the caller's unseal was recorded; the called node first waits until it has
+	// applied this index
 	Index         uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

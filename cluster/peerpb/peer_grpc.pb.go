@@ -53,9 +53,8 @@ type PeersClient interface {
 	KeepLead(ctx context.Context, in *KeepLeadRequest, opts ...grpc.CallOption) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceReply, error)
-	// Forward asks the leader to propose a record on behalf of the calling node. The record reports a
-	// request by one of that node's clients, or that the node was unsealed or is releasing its key
-	// share.
+	// Forward asks the leader to propose a record on behalf of the calling node. The record states
+	// that the node handled a client request, was unsealed, or sent its Shamir share to another node.
 	Forward(ctx context.Context, in *ForwardRequest, opts ...grpc.CallOption) (*ForwardReply, error)
 	// Share returns the called node's Shamir share of the root key, so that the caller can unseal.
 	Share(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*ShareReply, error)
@@ -227,9 +226,8 @@ type PeersServer interface {
 	KeepLead(context.Context, *KeepLeadRequest) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(context.Context, *AnnounceRequest) (*AnnounceReply, error)
-	// Forward asks the leader to propose a record on behalf of the calling node. The record reports a
-	// request by one of that node's clients, or that the node was unsealed or is releasing its key
-	// share.
+	// Forward asks the leader to propose a record on behalf of the calling node. The record states
+	// that the node handled a client request, was unsealed, or sent its Shamir share to another node.
 	Forward(context.Context, *ForwardRequest) (*ForwardReply, error)
 	// Share returns the called node's Shamir share of the root key, so that the caller can unseal.
 	Share(context.Context, *ShareRequest) (*ShareReply, error)

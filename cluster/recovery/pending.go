@@ -30,9 +30,9 @@ func OpenPending(r *replica.Replica) (*Pending, error) {
 	return p, nil
 }
 
-// Commit commits the record of a pending recovery, if there is one, and removes the lost members.
-// These are the first records of the term. Each step is idempotent: Apply recognizes the recovery
-// by its ID, and does not remove a member twice.
+// Commit commits the record of a pending recovery, if there is one, and then removes the lost
+// members. It runs at the start of a leader's term, before any other record is proposed. It is safe
+// to repeat.
 func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 	rec, exists, err := p.file.Load(ctx)
 	if err != nil || !exists {
@@ -46,9 +46,9 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		if err != nil {
 			return err
 		}
-		// Bypass the proposer's queue, because this node is still sealed. Give the entry the last
-		// cluster time instead of the current time. A jump in cluster time needs the voters'
-		// approval, but the new set of voters is established only when this record commits.
+		// Propose directly, because the proposer's queue is not open yet. Reuse the last cluster
+		// time as the timestamp, because a jump to the current time would need the approval of
+		// voters that are lost.
 		result, err := p.replica.Proposer.ProposeDirect(ctx, encoded, p.replica.Store.Time())
 		if err == nil && result.Code != settled {
 			err = replica.ResultError(result)

@@ -47,9 +47,9 @@ import (
 // is
 //     rotated, as after any removal.
 //
-// The file "recovery" tracks progress. Its stage is "begun" during the rewrite. If the command
-// crashes in that stage, the node does not start until the operator confirms the command again. The
-// stage is "done" from the end of the rewrite until the first record is committed.
+// The file "recovery" tracks progress. Its stage is "begun" during step 3, and then "done" until
+// the first record of step 4 is committed. After a crash in the "begun" stage, the node does not
+// start until the operator runs and confirms the command again.
 
 // Errors of a recovery.
 var (
@@ -179,8 +179,8 @@ func (o *Offline) readState(ctx context.Context) error {
 	return nil
 }
 
-// lastEntry finds the last log entry, and returns the newest Raft configuration in the log. Raft
-// uses that configuration even if it is not committed.
+// lastEntry stores the index and term of the last log entry in the given NodeState. It returns the
+// newest Raft configuration in the log, whether or not that configuration is committed.
 func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err error) {
 	from := uint64(1)
 	list, err := o.replica.Snapshots.List()

@@ -33,9 +33,8 @@ import (
 )
 
 // restoreDir is the staging directory of a restore, inside the data directory. A restore writes all
-// files there, and then moves them into the data directory, raft.db last. If restore/raft.db still
-// exists, the restore was interrupted: the node does not start, and the next restore starts from
-// scratch. So a node never starts with a partial restore.
+// files there, and then moves them into the data directory. It moves raft.db last. So if raft.db is
+// still in the staging directory, the restore was interrupted, and the node does not start.
 
 const restoreDir = "restore"
 
@@ -66,8 +65,8 @@ type RestoreRequest struct {
 	Shares []int // numbers of the Shamir shares that were used; written to the audit record
 
 	Checkpoint *Head // latest checkpoint stored outside the cluster, or nil
-	// the operator's reason for restoring without a checkpoint, or despite lost audit records;
-	// audited
+	// Waiver is the operator's reason for restoring without a checkpoint, or despite lost audit
+	// records. It is written to the audit log.
 	Waiver string
 
 	// current time according to an independent clock, entered by the operator; may be zero (see
@@ -112,9 +111,8 @@ func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Resto
 	}
 	dir := filepath.Join(cfg.DataDir, restoreDir)
 	if errors.Is(FinishRestore(cfg.DataDir), ErrInterrupted) {
-		// Clean up after an interrupted restore. First delete the files that it moved into the data
-		// directory, and only then restore/. In the opposite order, a crash would leave files that
-		// look like a node's valid data.
+		// Clean up after an interrupted restore. Delete the staging directory last, because it is
+		// what marks the files in the data directory as incomplete.
 		if err := removeParts(cfg.DataDir); err != nil {
 			return Restored{}, err
 		}
@@ -286,9 +284,9 @@ func (r *restorer) checkHead() (err error) {
 	return err
 }
 
-// CheckRollback returns how many audit records a restore would lose: those that the externally
-// stored checkpoint covers but the backup lacks. If records would be lost, or if there is no
-// checkpoint, it returns an error unless the operator gave a reason in the waiver argument.
+// CheckRollback returns how many audit records a restore would lose, by comparing the backup with a
+// checkpoint stored outside the cluster. Lost records or a missing checkpoint are an error, unless
+// the `waiver` argument gives the operator's reason.
 func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":

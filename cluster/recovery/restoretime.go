@@ -6,11 +6,10 @@ import (
 	"time"
 )
 
-// During a restore, one machine's clock determines cluster time, because there are no other members
-// to compare with. Cluster time never goes back. A clock that is days ahead would expire all tokens
-// and leases. With a clock that is behind, nothing would expire until the clock catches up. So the
-// clock is checked against the newest time known to be in the past: that of the backup or of the
-// externally stored checkpoint.
+// A restore takes cluster time from one machine's clock. A clock that is days ahead would
+// irreversibly expire all tokens and leases, and a clock that is behind would delay every expiry.
+// So the clock is compared with the time of the backup or of the externally stored checkpoint,
+// whichever is newer.
 
 const (
 	// maxClockAhead is how far the clock may be ahead of the backup or the checkpoint, whichever is
@@ -35,10 +34,10 @@ type RestoreTime struct {
 	Begins time.Time     // new cluster time: the later of Backup and Clock
 }
 
-// CheckRestoreTime checks this machine's clock against the backup's cluster time (Unix
-// milliseconds) and against the externally stored checkpoint, which may be nil. The `confirmed`
-// argument is the time that the operator read from another clock, or zero. If it is set, this
-// machine's clock only has to agree with it. The error wraps ErrRestoreTime.
+// CheckRestoreTime checks that this machine's clock is plausible. It compares the clock with the
+// backup's cluster time (Unix milliseconds) and with the optional external checkpoint. If the
+// operator has supplied a time in the `confirmed` argument, the clock is compared only with that
+// time. The error wraps ErrRestoreTime.
 func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.Time) (RestoreTime, error) {
 	t := RestoreTime{
 		Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock,

@@ -12,10 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins finds the other rotations and lease roles that use the same servers as this attempt,
-// and returns the secrets that hold their administrator credentials. The map goes from each
-// secret's name to a description of a rotation or role that uses it. The attempt's own admin secret
-// is omitted, because the target checks that one itself.
+// otherAdmins finds the other rotations and lease roles that use the same servers as this attempt.
+// It returns the names of their administrator secrets, each mapped to a description of its user.
+// The attempt's own administrator secret is omitted.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
@@ -43,9 +42,9 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 	return admins
 }
 
-// checkNotAdmin rejects an attempt that would change the password of an account that another
-// rotation or lease role uses as its administrator. The account name is inside the admin secret's
-// value, so each comparison reads that secret and adds an audit record.
+// checkNotAdmin rejects an attempt that would change the administrator password of another rotation
+// or lease role. It has to read each administrator secret to learn the account name, and each read
+// adds an audit record.
 func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {

@@ -17,8 +17,8 @@ import (
 const (
 	dryRunTimeout = 20 * time.Second // shorter than the client's request timeout
 	maxFindings   = 200
-	// gapRecords is the number of Raft log entries between changing the password on the server and
-	// making the new version current: apply, use, verify and promote.
+	// gapRecords is the number of Raft log entries that a rotation commits between changing a
+	// password on the target server and making the new secret version current.
 	gapRecords = 4
 )
 
@@ -107,9 +107,9 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	return found, nil
 }
 
-// Complete adds the target's defaults (target.Completer) to the options of a rotation that a user
-// is configuring, and returns the options to store. The caller must have authorized the request. If
-// the options are invalid, the error is a *target.Error.
+// Complete fills in default options for a rotation that a user is configuring, and returns the
+// options to store. The defaults come from the rotation's target (see target.Completer). The caller
+// must have authorized the request. If the options are invalid, the error is a *target.Error.
 //
 // An existing rotation keeps its stored mode and accounts instead of getting the defaults, so that
 // changing the schedule does not change the mode.
@@ -137,8 +137,9 @@ func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation)
 	return options, err
 }
 
-// keepMode returns the given options plus the stored "mode" and account options. It returns nil if
-// the given options already set any of those.
+// keepMode returns a copy of the new options (`given`), with the mode and account options of the
+// existing rotation (`stored`) added. It returns nil if the new options already set a mode or
+// accounts.
 func keepMode(given, stored map[string]string) map[string]string {
 	kept := maps.Clone(given)
 	for _, name := range []string{"mode", "roles", "users", "accounts"} {

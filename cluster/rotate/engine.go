@@ -4,11 +4,10 @@
 //
 //	stage ─> apply ─> verify ─> promote ─> grace ─> retire
 //
-// An attempt is one run through these steps. Its progress is in the replicated state
-// (fsm/rotation.go). The engine repeatedly reads that state, runs the step that is due, and commits
-// the result. After a crash between the call to the server and the commit, the next leader repeats
-// the call. That is safe, because an attempt's new value never changes and targets are idempotent.
-// DESIGN.md gives the rationale.
+// An attempt is one run through these steps. Its progress is kept in the replicated state
+// (fsm/rotation.go). The engine runs the step that is due, and then commits the result. If the
+// leader crashes before the commit, the next leader repeats the step, which is safe because steps
+// are idempotent.
 package rotate
 
 import (
@@ -84,7 +83,7 @@ type runner struct {
 	*Engine
 	*cluster.Term
 
-	seen     uint64 // Raft index of the last user change to any rotation, as of the last reload
+	seen     uint64 // value of Store.Index(fsm.ObjRotations) at the last reload
 	entries  map[string]*entry
 	finished chan *entry
 	workers  sync.WaitGroup
@@ -308,9 +307,8 @@ func (t *runner) runSteps(ctx context.Context, e *entry) error {
 	return nil
 }
 
-// calls tracks the calls to targets that are still in progress. A call that ignores its context can
-// keep running after its timeout, and even after the leadership term. No other call is made for the
-// same secret until it returns.
+// calls tracks the calls to targets that are still in progress, so that each secret has at most
+// one. A call that ignores its context can outlive its timeout, and even the leadership term.
 type calls struct {
 	mu   sync.Mutex          // guards the open map
 	open map[string]struct{} // secrets that have a call in progress
@@ -345,8 +343,8 @@ func (t *runner) callWithTimeout(
 	go func() {
 		var err error
 		defer cancel()
-		// This defer runs last, after calls.end, because the caller may start the next call for
-		// this key as soon as it has the result.
+		// Send the result only after calls.end has run, because the caller may then start the next
+		// call for this key at once.
 		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// gapLimit applies to accounts that have only one password at a time. Between changing that
-	// password on the server and publishing the new version (the "gap"), jobs may be unable to log
-	// in. The attempt is aborted if its Apply or Verify step keeps failing for this long.
+	// gapLimit is how long the Apply or Verify step may keep failing before the attempt is aborted.
+	// It applies to accounts that have only one password at a time, whose clients may be locked out
+	// until the new password is published.
 	gapLimit = 10 * time.Second
 	// verifyTries is how many times a login is tried before a permanent error is accepted as final.
 	verifyTries = 3
@@ -25,21 +25,20 @@ const (
 	// may lock jobs out again.
 	reattemptDelay = 5 * time.Minute
 	maxReattempts  = 3
-	// triesBeforeProbing limits the retries of a rollback to an account's old password. After this
-	// many failures, the engine retries less often, and in between only probes whether the servers
-	// are reachable (target.Prober). This applies only to accounts that have one password at a
+	// triesBeforeProbing is how many times the rollback of a password change may fail before the
+	// engine retries less often. Between those retries, the engine only checks whether the servers
+	// are reachable (target.Prober). The limit applies only to accounts that have one password at a
 	// time.
 	triesBeforeProbing = 60
 	probeTimeout       = 3 * time.Second
-	// abandonBackoff is the maximum backoff while an attempt is being aborted. unreachableBackoff
-	// applies instead while no server responds to a probe.
+	// abandonBackoff is the maximum backoff while an attempt is being aborted and a target server
+	// is reachable. unreachableBackoff is the maximum while no target server is reachable.
 	abandonBackoff     = 30 * time.Second
 	unreachableBackoff = 5 * time.Minute
 )
 
-// failure is an error from the target server, or from reading the secret values that the call
-// needs. A failure is committed to the replicated state, and the step is retried later. Any other
-// error from a step means that the cluster itself was unavailable, and is not committed.
+// failure is an error from the target server, or from reading the secret values that a step needs.
+// Unlike errors of the cluster itself, a failure is recorded in the replicated state.
 type failure struct {
 	message   string
 	permanent bool // the error wraps target.ErrPermanent
@@ -128,8 +127,8 @@ func truncate(text string, size int) string {
 	return strings.ToValidUTF8(text[:min(len(text), size)], "")
 }
 
-// shouldAbandon decides whether a failure aborts the attempt. nextRun is the cluster time of the
-// next attempt, or 0 to leave it unchanged.
+// shouldAbandon reports whether a failure aborts the attempt. The `nextRun` result is the cluster
+// time at which to start the next attempt, or 0 to keep the scheduled time.
 func (t *runner) shouldAbandon(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 	state, lasts := r.Attempt.State, t.Now().Sub(time.UnixMilli(r.Attempt.Since))
 	switch {
@@ -145,8 +144,8 @@ func (t *runner) shouldAbandon(r *fsm.Rotation, f *failure) (yes bool, nextRun i
 		return f.permanent, 0
 	case t.holdsOneValue(r) && lasts >= gapLimit:
 		return true, t.nextAttemptTime(r)
-	// retry for a long time: a standby server may not have the new value yet, and the old value
-	// still works
+	// The server rejected the new value. Keep retrying for a long time, because a standby server
+	// may just not have received the value yet.
 	case f.rejected:
 		return f.permanent && !t.holdsOneValue(r) && lasts >= 4*t.cfg.BackoffMax, 0
 	}
@@ -199,10 +198,9 @@ func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// shouldSkipRetry reports whether to skip the next retry of a rollback. It skips the retry if no
-// server has become reachable since the last probe, because each retry adds four audit records and
-// an outage can last for days. An occasional retry still runs, since a probe cannot detect every
-// kind of repair.
+// shouldSkipRetry reports whether to skip the next retry of a rollback, because no additional
+// target server has become reachable. Skipping keeps a long outage from flooding the audit log.
+// Some retries run anyway, in case the problem was fixed in another way.
 func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
@@ -221,14 +219,13 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	return e.reachable <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
 }
 
-// abandon aborts an attempt whose new value the server does not accept. The target first rolls the
-// attempt back. The outcome then depends on which value the server accepts, so that a valid value
-// is never discarded.
+// abandon aborts an attempt whose new value the target server does not accept. It rolls the change
+// back, and then checks which value the server accepts, so that a working value is never discarded.
 func (t *runner) abandon(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
-		// The rollback (Fence) failed. If the error is permanent, check whether the server still
-		// accepts the old value and rejects the new one. In that case there is nothing to roll
-		// back, so end the attempt. The new value stays stored as a precaution.
+		// The rollback (Target.Fence) failed. If the error is permanent and the server still
+		// accepts only the old value, there is nothing to roll back, so end the attempt anyway. The
+		// new value stays stored as a precaution.
 		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) &&
 			permanent(t.verifyNewValue(ctx, r)) {
 			return t.advance(ctx, r, fsm.RotationDropped)

@@ -119,8 +119,8 @@ func (t *runner) callAndAdvance(ctx context.Context, r *fsm.Rotation, to fsm.Rot
 	return t.advance(ctx, r, to)
 }
 
-// call decrypts the secret values that the step needs, which is audited, and runs f on the
-// rotation's target.
+// call runs the operation f on the rotation's target. It first decrypts the secret values that the
+// step needs, and audits each read.
 func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
@@ -230,8 +230,7 @@ func (t *runner) attemptID() (id [16]byte) {
 	return id
 }
 
-// nextRun returns when the rotation is due again after the attempt that starts now. Missed runs are
-// not made up: one attempt covers all of them.
+// nextRun returns the rotation's next scheduled time after now. Runs that were missed are skipped.
 func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	s, err := schedule.Parse(schedule.Spec{
 		Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,

@@ -134,9 +134,8 @@ func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 		next := s.cron.Next(after)
 		return next, !next.IsZero()
 	}
-	// The cron library mishandles daylight saving transitions that are not one hour long, and fires
-	// twice if an hour repeats. So the library computes in UTC, which has no transitions, and
-	// fromWallClock converts the result to the time zone.
+	// The cron library mishandles some daylight saving transitions. So let it compute in UTC, which
+	// has none, and convert the result to the schedule's time zone with fromWallClock.
 	wall := wallClock(after.In(s.zone))
 	for {
 		wall = s.cron.Next(wall)

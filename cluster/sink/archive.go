@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Limits on the time span and the size of an archive object. An object always ends at a checkpoint
-// of the audit log: the last checkpoint that keeps the object within both limits. If there is no
-// such checkpoint, the object ends at the next one and exceeds the limits.
+// Limits on the time span and the size of an archive object. Each object ends at an audit log
+// checkpoint, normally the last checkpoint within both limits. If no checkpoint is within the
+// limits, the object extends to the next checkpoint.
 const (
 	objectSpan  = time.Hour
 	objectBytes = 64 << 20
@@ -45,22 +45,21 @@ type objectStore interface {
 	Close() error
 }
 
-// archiver stores the audit log as objects that can be verified offline. If its sink is marked as
-// an archive, it also prunes the log (archive_prune.go). Objects are streamed, never buffered in
-// memory. After a crash between storing an object and committing it to Raft, the same records are
-// stored again in a second object.
+// archiver stores the audit log as objects that can be verified offline. If the sink is marked as
+// an archive, the archiver also prunes old records from the nodes (archive_prune.go). After a
+// crash, the same records may be stored in two objects.
 type archiver struct {
 	objectStore
 	sink fsm.Sink
 	term *cluster.Term
 
-	// number of audit records at which the next object is expected to reach objectBytes
+	// measureAt is the audit log size, in records, at which the next object is expected to be full
+	// (objectBytes).
 	measureAt    uint64
 	selfTestedAt time.Time // cluster time of the last successful self-test
-	readBacks    *sync.Map // the last verification of each archive; points to Engine.readBacks
+	readBacks    *sync.Map // the latest verification result of each archive, shared with the Engine
 	// unrecorded is an object that has been stored, but is not yet recorded in the replicated
-	// state. A retry only records it and does not store it again, because a duplicate could not be
-	// deleted until its object lock expires.
+	// state. A retry records this object instead of storing a duplicate.
 	unrecorded *fsm.ArchiveObject
 }
 
@@ -75,8 +74,8 @@ func newArchiver(s Settings, store objectStore) (Sender, error) {
 // test the sink.
 func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.selfTest(ctx) }
 
-// Ship implements Shipper. It prunes old records only when there is no new object to store. So a
-// damaged old object, which makes pruning fail, never delays archiving.
+// Ship implements Shipper. It prunes old records only when there is no new object to store, so that
+// a pruning failure never delays archiving.
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {

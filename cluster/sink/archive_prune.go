@@ -23,9 +23,8 @@ const (
 	readBackValidity = time.Hour
 )
 
-// readMark records that an archive was read back and verified. The verified range starts at the
-// oldest record that the nodes still have, and ends just before the sequence number in the `below`
-// field.
+// readMark records that an archive was read back and verified. The verification covered every
+// unpruned record with a sequence number less than the `below` field.
 type readMark struct {
 	changed uint64 // value of Sink.Changed when the archive was verified
 	below   uint64
@@ -51,8 +50,8 @@ func (a *archiver) prune(ctx context.Context) (err error) {
 			a.readBacks.Delete(a.sink.Name)
 		}
 	}()
-	// Do not prune while records are waiting to be resent to this archive. The resend may be meant
-	// to repair the archive, and a pruning error would delay it.
+	// Do not prune while records are waiting to be resent to this archive, because a pruning error
+	// would delay the resend.
 	if c := a.term.Store().SinkCursor(a.sink.Name); !a.sink.Archive || c.ResendFrom < c.ResendTo {
 		return nil
 	}
@@ -135,10 +134,9 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	return false, failed
 }
 
-// allWereReadBack reports whether every archive has been read back and verified for all sequence
-// numbers less than the given one. Pruning waits for all archives, because a damaged archive can be
-// repaired only while the nodes still have the records. If the objects of two archives end at
-// different records, the archive whose object ends first does the pruning.
+// allWereReadBack reports whether every archive has been read back and verified up to the given
+// sequence number (exclusive). Pruning waits for this, because a damaged archive can be repaired
+// only while the nodes still have the records.
 func (a *archiver) allWereReadBack(below uint64) bool {
 	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool {
 		return s.Archive && !a.wasReadBack(s, below)
@@ -152,8 +150,8 @@ func (a *archiver) wasReadBack(s fsm.Sink, below uint64) bool {
 }
 
 // checkAllSigned returns an error unless every member has signed a checkpoint of at least this
-// size. Before a node signs a new checkpoint, it proves that the checkpoint extends the last one
-// that it signed. Pruning past that older checkpoint would delete the hashes that the proof needs.
+// size. Records after a member's last signed checkpoint must not be pruned, because the member
+// needs their hashes to verify the next checkpoint.
 func checkAllSigned(store *fsm.Store, size uint64) error {
 	latest, _ := store.LatestCheckpoint()
 	missing := slices.Clone(store.SignersAt(latest.Size))

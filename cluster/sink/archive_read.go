@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// after pruning, the state keeps one Merkle subtree hash for this many records
-	// (fsm.Store.AuditHashes)
+	// proofLeaves is the number of pruned records that one stored Merkle subtree hash covers (see
+	// fsm.Store.AuditHashes).
 	proofLeaves   = 256
 	maxExportLine = 4 << 20 // bytes
 )
 
-// ProveArchived reads the pruned record seq from an archive. It returns the record with a verified
-// inclusion proof for the Merkle tree of the given size. It works only on the leader. The error is
-// safe to show to users.
+// ProveArchived reads the pruned audit record with sequence number seq from an archive. It returns
+// the record with a verified inclusion proof for the Merkle tree of the given size. It works only
+// on the leader. The error is safe to show to users.
 func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
 	e.mu.Lock()
 	workers := slices.Collect(maps.Values(e.workers))

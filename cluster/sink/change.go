@@ -17,8 +17,8 @@ import (
 )
 
 // enactIfDue applies a confirmed change to a sink or to the audit retention, once the change's
-// waiting period has passed. The MAC of the new setting is computed only at that point. So an
-// attacker who edits the disk cannot activate the setting early.
+// waiting period has passed. The new setting gets its MAC only then, so that an attacker who edits
+// the disk cannot activate the setting early.
 func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
@@ -87,10 +87,9 @@ func DescribeSink(s fsm.Sink) string {
 	return b.String()
 }
 
-// credentialBind returns the AEAD associated data that binds a credential to its sink. The same key
-// also encrypts parts of audit records, but their associated data has three fields, while this has
-// two. So an attacker cannot get a credential decrypted by passing it off as part of an audit
-// record.
+// credentialBind returns the AEAD associated data that binds a credential to its sink. Audit
+// records are encrypted with the same key, but their associated data has three fields instead of
+// two. A credential therefore cannot be decrypted as if it were an audit record.
 func credentialBind(s fsm.Sink) []byte {
 	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
 }

@@ -106,7 +106,8 @@ type directoryStore struct {
 // would stall writes to the Raft log if both are on the same disk.
 const syncStep = 4 << 20
 
-// put writes to a temporary name first, so a crash leaves no partial object.
+// put stores an object as a file. It writes under a temporary name first, so that a crash leaves no
+// partial object.
 func (m directoryStore) put(_ context.Context, name string, write func(io.Writer) error) (string, error) {
 	root, err := m.root()
 	if err != nil {

@@ -45,8 +45,8 @@ type Config struct {
 	Dial           func(ctx context.Context, network, address string) (net.Conn, error)
 	Directories    []string                 // see Settings.Directories
 	ArchiveAllowed func(bucket string) bool // see Settings.ArchiveAllowed
-	// OpenPrivate decrypts the encrypted part of an audit record. If it is nil, no sink receives
-	// those parts.
+	// OpenPrivate decrypts the confidential fields of an audit record. If OpenPrivate is nil, no
+	// sink receives those fields.
 	OpenPrivate func(*keyring.Keyring, fsm.AuditRecord) (envelope.PrivatePart, error)
 	// Second is the duration that the engine treats as one second in all its intervals. Tests
 	// shorten it to run faster. The default is time.Second.
@@ -62,7 +62,7 @@ type Engine struct {
 	cfg Config
 	log *slog.Logger
 
-	readBacks sync.Map // archive name -> readMark, the result of the archive's last verification
+	readBacks sync.Map // the latest verification result (a readMark) of each archive, by sink name
 
 	mu sync.Mutex
 	// each sink's most recently started worker, by sink name; removed when the worker exits
@@ -218,8 +218,8 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	}
 }
 
-// reconcile stops and starts workers until each of the given sinks has one. It does not wait for
-// any worker.
+// reconcile starts a worker for each of the given sinks that has none, and stops the workers of
+// changed or deleted sinks. It does not wait for any worker.
 func (e *Engine) reconcile(ctx context.Context, t *cluster.Term, running map[string]*worker, sinks []fsm.Sink) {
 	for name, w := range running {
 		if !slices.ContainsFunc(sinks, func(s fsm.Sink) bool { return s.Name == name && s.Changed == w.sink.Changed }) {

@@ -14,10 +14,9 @@ import (
 	"time"
 )
 
-// NewFile returns a sender that writes to a file in one of the directories that the node's
-// configuration allows. The options are "directory", "max-mib" (default 100) and "keep" (number of
-// rotated files; default 10). If the sink is an archive, it stores archive objects instead of a
-// rotated file, and has only the "directory" option.
+// NewFile returns a sender that writes to a file in a directory that the node's configuration
+// allows. The options are "directory", "max-mib" (default 100) and "keep" (number of rotated files;
+// default 10). An archive sink stores archive objects instead, and has only the "directory" option.
 func NewFile(s Settings) (Sender, error) {
 	known := []string{"directory", "max-mib", "keep"}
 	if s.Sink.Archive {
@@ -81,8 +80,8 @@ func (r *rotatedFile) Send(_ context.Context, b Batch) error {
 		text = append(append(text, line.Text...), '\n')
 	}
 	name := r.name
-	// testing a sink needs no approval, so write to a separate file, where test records cannot push
-	// out real ones
+	// Write test records to a separate file, so that they cannot cause real records to be rotated
+	// away.
 	if b.Test {
 		name = "hizo-audit.test.jsonl"
 	}

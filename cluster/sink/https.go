@@ -25,8 +25,7 @@ type httpsProtocol struct {
 
 	encode func(b Batch, lines []Line) ([]byte, error)
 	// check returns nil if the response confirms that all lines were accepted. Its errors must not
-	// quote the response, which may echo the token or the decrypted content of a record's encrypted
-	// part.
+	// quote the response, which may echo the token or confidential audit data.
 	check func(ctx context.Context, a httpsResponse, lines []Line) error
 }
 

@@ -69,8 +69,8 @@ func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	return statusError(a.status)
 }
 
-// appName returns the Loki app label that separates audit records from heartbeats and test records.
-// The OTLP sender uses it too, because a collector may forward to Loki.
+// appName returns the value of Loki's "app" label for a batch. Heartbeats and test records get a
+// different label than audit records.
 func appName(b Batch) string {
 	if len(b.Records) == 0 || b.Test {
 		return "hizo-status"

@@ -31,9 +31,9 @@ type endpoint struct {
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// newEndpoint parses the sink options url, ca and cert. It rejects all other options, except those
-// listed in the `more` argument. The sink's credential is a token, the PEM private key for the cert
-// option, or that key followed by a token.
+// newEndpoint parses the sink options "url", "ca" and "cert". It rejects other options unless the
+// `more` argument lists them. The sink's credential holds a token, the PEM private key of the
+// client certificate, or both (key first).
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
 	known := append([]string{"url", "ca", "cert"}, more...)

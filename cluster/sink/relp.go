@@ -38,8 +38,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 	return s.withConnection(ctx, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
-			// Do not wrap err. It may be ErrRejected, which would make the engine blame a record
-			// for the failure.
+			// Do not wrap err. If it is ErrRejected, the engine would conclude that the receiver
+			// rejects a record, not the session.
 			return fmt.Errorf("open a RELP session: %s", err.Error())
 		}
 		for window := range slices.Chunk(b.Lines(), relpWindow) {

@@ -64,9 +64,9 @@ func NewS3(s Settings) (Sender, error) {
 	if strings.Contains(b.prefix, "..") {
 		return nil, errors.New(`option prefix can't contain ".."`)
 	}
-	// An archive bucket may hold the only copy of a record, so the node's configuration must also
-	// allow the bucket. Two-person approval of the sink is not enough here. A single user with the
-	// SecurityEngineer role could create an Auditor account, and then act as both persons.
+	// An archive may hold the only copy of an audit record, so its bucket must also be listed in
+	// the node's configuration. Approval through the API is not enough, because one privileged user
+	// could create a second account and give both approvals.
 	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil &&
 		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
@@ -122,9 +122,9 @@ func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) err
 	return b.putLocked(ctx, name, b.lockFor, write)
 }
 
-// putLocked uploads an object, with an object lock if lockFor is positive. It calls write twice,
-// because the request needs the length and the checksums before the content. S3 requires an MD5
-// checksum for locked objects.
+// putLocked uploads an object, with an object lock if lockFor is positive. It calls the `write`
+// callback twice: once to compute the length and the checksums, and once to send the content. S3
+// requires an MD5 checksum for locked objects.
 func (b *bucket) putLocked(
 	ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error,
 ) (string, error) {
@@ -186,10 +186,9 @@ type objectLock struct {
 	Code            string // S3 error code, set only in an error response
 }
 
-// retention reads an object's lock with a hand-built GetObjectRetention request, because the S3
-// library's methods do not work with the versitygw server. The library's GetObjectRetention rejects
-// the XML root element that versitygw returns. With HeadObject, versitygw shows no lock once the
-// object has a newer version (findings/s3-lock-of-older-version.sh).
+// retention reads an object's lock. It builds the GetObjectRetention request by hand, because the
+// S3 library cannot parse the response of the versitygw server. HeadObject would not work either:
+// versitygw omits the lock once the object has a newer version.
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
 	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock,
 		url.Values{"retention": {""}, "versionId": {o.Version}})

@@ -1,9 +1,9 @@
 // Package sink streams the audit log to SIEMs and archives: files, syslog, HTTPS, OTLP and S3.
 //
-// A sink is one such destination. The leader runs one worker per sink. A worker reads audit records
-// from the replicated state and passes them to a Sender. A few seconds later it commits its
-// position in the log, the sink's cursor. After a crash the next leader resumes at the cursor, so
-// delivery is at least once. Client requests never wait for a worker.
+// A sink is one destination for the audit log. The leader runs one worker per sink, which reads
+// audit records from the replicated state and passes them to a Sender. Every few seconds, the
+// worker commits its position (the sink's cursor). After a crash the next leader resumes at the
+// cursor, so delivery is at least once.
 package sink
 
 import (
@@ -41,7 +41,7 @@ type Settings struct {
 	// an archive. If the function is nil, every bucket is allowed.
 	ArchiveAllowed func(bucket string) bool
 
-	readBacks *sync.Map // the last verification of each archive; points to Engine.readBacks
+	readBacks *sync.Map // the latest verification result of each archive, shared with the Engine
 }
 
 // Sender delivers batches to one receiver. It is used by one goroutine, and must stay usable after
@@ -54,9 +54,8 @@ type Sender interface {
 	Close() error
 }
 
-// Shipper is a Sender that reads the audit log itself instead of being given batches, so that it
-// can decide which records go into each stored object. Its Send method is called only when a user
-// tests the sink.
+// Shipper is a Sender that reads the audit log itself, instead of being given batches. Its Send
+// method is called only when a user tests the sink.
 type Shipper interface {
 	// Ship stores records starting at the sequence number `from`, and returns the sequence number
 	// of the first record that it has not stored. If nothing is due yet, it returns `from`. After a
@@ -71,7 +70,7 @@ type Shipper interface {
 type Batch struct {
 	Cluster string   // the cluster's id, in hex
 	Origin  string   // the audit log's name, as it appears in checkpoints; changes when a backup is restored
-	Records []Record // oldest first
+	Records []Record // oldest first; an audit record with several parts is split into one Record per part
 	// Checkpoint is the newest checkpoint of the audit log, sent as a heartbeat. It contains the
 	// number of records in the log, so the receiver can tell whether it is missing any.
 	Checkpoint *fsm.Checkpoint
@@ -82,14 +81,14 @@ type Batch struct {
 // Record is an audit record for a receiver.
 type Record struct {
 	fsm.AuditRecord
-	// the record's encrypted part (address, reason and claims), decrypted; empty unless
-	// Sink.Private is set
+	// Part holds the record's address, reason and claims, decrypted. It is empty unless
+	// Sink.Private is set.
 	Part envelope.PrivatePart
 }
 
 var (
 	// ErrRejected means that the receiver will never accept this batch, because of its content or
-	// size. The engine splits the batch, and skips a record that is rejected on its own.
+	// size. The engine then splits the batch to find the offending record, and skips that record.
 	ErrRejected = errors.New("the receiver rejects the records")
 	// ErrLost means that the receiver may have lost batches that it had accepted. The engine then
 	// resends the records that it sent in the last minute.

@@ -14,17 +14,17 @@ import (
 
 const (
 	hecAckTimeout = 2 * time.Minute // an unacknowledged batch is resent after this long
-	// hecRejectedAfter is how long a batch that gets HTTP status 500 is retried before it counts as
-	// rejected. Splunk returns 500 both when its queue is full, which is temporary, and when a
-	// later stage rejects the data.
+	// hecRejectedAfter is how long a batch is retried after HTTP status 500 before it counts as
+	// rejected. Splunk returns 500 both for a temporarily full queue and for data that it will
+	// never accept.
 	hecRejectedAfter = 5 * time.Minute
 	hecPath          = "/services/collector"
 )
 
 type splunkSender struct {
 	httpsSender
-	// failing maps Line.ID to the time when the line first got HTTP status 500. The time is kept
-	// per line, so that the halves of a split batch do not have to wait for hecRejectedAfter again.
+	// failing maps Line.ID to the time when the line first got HTTP status 500. Tracking lines
+	// rather than batches keeps the wait from restarting when a batch is split.
 	failing map[string]time.Time
 }
 

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// rsyslog checks the client's name after the TLS handshake, and closes the connection cleanly if
-// the name is not permitted. A clean close is also how it acknowledges a batch. To tell the two
-// apart, the sender waits for syslogAdmitWait before writing, and checks that the connection stays
-// open. It repeats this check once syslogAdmitFor has passed.
+// A clean close by rsyslog is ambiguous: it can acknowledge a batch, or reject the client after the
+// TLS handshake. To detect a rejection, the sender waits for syslogAdmitWait before writing, and
+// checks that the connection is still open. A successful check is valid for syslogAdmitFor.
 const (
 	syslogAdmitWait = 500 * time.Millisecond
-	// must be under one minute, because the engine resends only the last minute after ErrLost
+	// syslogAdmitFor must be under one minute. When a rejection is detected, only the records of
+	// the last minute are resent (see ErrLost).
 	syslogAdmitFor = 30 * time.Second
 )
 
@@ -97,8 +97,8 @@ func syslogMessage(cluster string, l Line) []byte {
 	return fmt.Appendf(nil, "<110>1 %s hizo-%.8s hizo - audit - %s", l.Time.Format(lineTime), cluster, l.Text)
 }
 
-// newStreamEndpoint validates the settings of a syslog or RELP sink. port is used if the URL has no
-// port.
+// newStreamEndpoint validates the settings of a syslog or RELP sink. The `port` argument is the
+// default for a URL without a port.
 func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 	e, err := newEndpoint(s, "tls")
 	switch {

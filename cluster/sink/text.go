@@ -43,6 +43,8 @@ type lineHead struct {
 type recordLine struct {
 	lineHead
 	Seq       uint64   `json:"seq"`
+	Part      uint32   `json:"part,omitempty"`  // number of the part that the line describes, from 1
+	Parts     int      `json:"parts,omitempty"` // number of parts that the record has
 	Principal string   `json:"principal"`
 	Action    string   `json:"action"`
 	Resource  string   `json:"resource"`
@@ -65,8 +67,12 @@ type recordLine struct {
 // Lines returns a line for each record, or one for the heartbeat.
 func (b Batch) Lines() []Line {
 	lines := make([]Line, 0, len(b.Records)+1)
-	for _, r := range b.Records {
-		lines = append(lines, r.line(b.Cluster))
+	var hash [32]byte
+	for i, r := range b.Records {
+		if i == 0 || r.PartNumber == 0 { // all parts of one audit record share the same Merkle leaf hash
+			hash = audit.LeafHash(r.LeafBytes())
+		}
+		lines = append(lines, r.line(b.Cluster, hash))
 	}
 	if c := b.Checkpoint; c != nil {
 		at := time.UnixMilli(b.Time).UTC()
@@ -85,14 +91,15 @@ func (b Batch) Lines() []Line {
 	return lines
 }
 
-func (r Record) line(cluster string) Line {
-	at, hash := time.UnixMilli(r.Time).UTC(), audit.LeafHash(r.LeafBytes())
+func (r Record) line(cluster string, hash [32]byte) Line {
+	at := time.UnixMilli(r.Time).UTC()
 	l := recordLine{
 		lineHead: lineHead{"record", cluster, at.Format(lineTime)},
 		Seq:      r.Seq, Principal: r.Principal, Action: r.Action, Resource: r.Resource, Version: r.Version,
 		Decision: audit.DecisionText(uint8(r.Decision)), Policies: r.Policies,
 		Outcome: audit.OutcomeText(uint8(r.Outcome)),
 		Detail:  r.Detail, Count: max(1, r.Count), Reason: r.Part.Reason, Hash: hex.EncodeToString(hash[:]),
+		Part: r.PartNumber, Parts: len(r.Whole().Parts),
 	}
 	if r.Part.Addr.IsValid() {
 		l.Address = r.Part.Addr.WithZone("").String()
@@ -109,11 +116,15 @@ func (r Record) line(cluster string) Line {
 		l.halveLongest()
 		text = oneLine(l)
 	}
-	return Line{Text: text, Time: at, ID: fmt.Sprintf("%s-%d-%x", cluster, r.Seq, hash[:8])}
+	id := fmt.Sprintf("%s-%d-%x", cluster, r.Seq, hash[:8])
+	if r.PartNumber > 0 {
+		id += fmt.Sprint("-", r.PartNumber)
+	}
+	return Line{Text: text, Time: at, ID: id}
 }
 
-// halveLongest halves the longest field, to shorten a line that is too long. Other fields stay
-// intact, so a client cannot hide its name by sending a very long reason.
+// halveLongest shortens an oversized line by halving its longest field. The other fields stay
+// intact, so that a client cannot push its own name out of the line by sending a very long reason.
 func (l *recordLine) halveLongest() {
 	type field struct {
 		name  string

@@ -41,15 +41,16 @@ type worker struct {
 	done   chan struct{}
 	status atomic.Pointer[Status]
 
-	// The following fields are used only by the goroutine that executes run.
+	// The following fields are used only by the worker's own goroutine.
 	credential secret.Bytes
 	sender     Sender
 	// the current position in the audit log, and the last one saved in the replicated state
 	cursor, saved fsm.SinkCursor
 	savedAt       time.Time
 	heartbeatAt   time.Time
-	recent        []sentFrom      // cursor positions of the batches sent in the last minute, oldest first
-	skipped       []fsm.AuditSpan // ranges of skipped records that no sink.skip audit record reports yet
+	recent        []sentFrom // cursor positions of the batches sent in the last minute, oldest first
+	// ranges of skipped records that have not been reported in the audit log yet
+	skipped []fsm.AuditSpan
 }
 
 // sentFrom is the cursor position before a batch was sent.
@@ -125,8 +126,9 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 	return more, err
 }
 
-// seedRewindWindow marks the audit records of the last minute as just sent, so that rewind resends
-// them too. The previous leader may have sent them, and this node does not know when.
+// seedRewindWindow treats the audit records of the last minute as sent by this worker, because the
+// previous leader may have sent them. If the receiver then reports a loss (ErrLost), those records
+// are resent too.
 func (w *worker) seedRewindWindow() {
 	store := w.term.Store()
 	spans, err := store.AuditSpans(store.Time()-(rewindBy*w.engine.cfg.Second).Milliseconds(), 0)
@@ -175,10 +177,9 @@ func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more 
 	}
 	shipper, ships := w.sender.(Shipper)
 	if first = min(first, end); *next < first {
-		// The records with sequence numbers below `first` were pruned before this sink sent them,
-		// so report them as skipped. There are two exceptions. A new sink (*next == 0) never needed
-		// them. An archive must have stored them before they could be pruned, even if its cursor
-		// lags behind.
+		// Some records were pruned before this sink sent them, so report them as skipped. There are
+		// two exceptions: a new sink (*next == 0) never needed the records, and an archive stored
+		// them before they were pruned.
 		if *next > 0 && !w.sink.Archive {
 			w.skip(*next, first)
 		}
@@ -210,35 +211,49 @@ func (w *worker) readBatch(from, to uint64) (records []Record, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if size += len(r.Principal) + len(r.Resource) + len(r.Detail) + len(r.Private); size > batchSize &&
-			len(records) > 0 {
+		expanded := r.Expand()
+		for _, r := range expanded {
+			size += len(r.Principal) + len(r.Resource) + len(r.Detail) + len(r.Private)
+		}
+		if len(records) > 0 && (size > batchSize || len(records)+len(expanded) > batchRecords) {
 			break
 		}
-		record := Record{AuditRecord: r}
-		if w.sink.Private {
-			if record.Part, err = w.engine.cfg.OpenPrivate(keys, r); errors.Is(err, keyring.ErrClosed) {
-				return nil, err
-			} else if err != nil {
-				record.Part.Claims = map[string]string{"sealed-part": "unreadable"}
+		for _, r := range expanded {
+			record := Record{AuditRecord: r}
+			if w.sink.Private {
+				if record.Part, err = w.engine.cfg.OpenPrivate(keys, r); errors.Is(err, keyring.ErrClosed) {
+					return nil, err
+				} else if err != nil {
+					record.Part.Claims = map[string]string{"sealed-part": "unreadable"}
+				}
 			}
+			records = append(records, record)
 		}
-		records = append(records, record)
 	}
 	return records, nil
 }
 
-// deliver sends records in order. If the receiver rejects a batch, deliver bisects it to find the
-// rejected record. It then sends a heartbeat to test the receiver. It skips the record only if the
-// receiver accepts the heartbeat and rejects the record again. A receiver that also rejects the
-// heartbeat is full or misconfigured, so no record is skipped.
+// deliver sends records in order. If the receiver rejects a batch, deliver bisects the batch to
+// find the rejected record. Before skipping that record, it sends a heartbeat to confirm that the
+// receiver accepts other data, and then tries the record once more.
+//
+// An audit record may have several parts. Each part can be skipped separately, but *next moves past
+// the record only after its last part.
 func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) error {
+	pass := func(n int) {
+		if *next, records = records[n-1].Seq+1, records[n:]; len(records) > 0 {
+			*next = records[0].Seq
+		}
+	}
+	skippedTo := uint64(0)
 	for n, probed := len(records), false; len(records) > 0; {
 		n = min(n, len(records))
 		b := w.batch()
 		b.Records = records[:n]
 		switch err := w.send(ctx, b); {
 		case err == nil:
-			*next, records, n, probed = records[n-1].Seq+1, records[n:], 2*n, false
+			pass(n)
+			n, probed = 2*n, false
 		case !errors.Is(err, ErrRejected):
 			return err
 		case n > 1:
@@ -253,13 +268,15 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 					redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
-				// only count it: auditing this skip would add yet another sink.skip record, and so
-				// on forever
+				// Count the skipped record, but do not report the skip in the audit log. That
+				// report could be rejected and skipped in turn, causing an endless loop.
 				w.cursor.Skipped++
-			} else {
-				w.skip(*next, *next+1)
+			} else if skippedTo <= *next { // report a record once, even if several of its parts are rejected
+				skippedTo = *next + 1
+				w.skip(*next, skippedTo)
 			}
-			*next, records, probed = *next+1, records[1:], false
+			pass(1)
+			probed = false
 		}
 	}
 	return nil
@@ -303,8 +320,8 @@ func (w *worker) send(ctx context.Context, b Batch) error {
 	return w.sender.Send(ctx, b)
 }
 
-// saveCursor saves the cursor in the replicated state if it has moved, at most once per saveEvery.
-// Before that, it writes audit records that list the ranges of skipped records.
+// saveCursor saves the cursor in the replicated state if it has moved, at most once every saveEvery
+// seconds. It first reports any skipped records in the audit log.
 func (w *worker) saveCursor(ctx context.Context) error {
 	if w.cursor == w.saved || !w.hasElapsed(w.savedAt, saveEvery) {
 		return nil

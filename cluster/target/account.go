@@ -73,9 +73,9 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether the attempt would change the password of an administrator account on the
-// same server. The `admin` argument holds that administrator's credentials. The `config` argument
-// holds the options with which those credentials are rotated, or is nil.
+// Changes reports whether this rotation attempt would change the password of the given
+// administrator account, which is on the same server. The `admin` argument holds the account's
+// credentials. If the account has its own rotation, `config` holds that rotation's options.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true
@@ -92,8 +92,7 @@ func accountNames(v Value, config map[string]string) []string {
 	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
 }
 
-// holds reports whether v contains every field of the `part` argument, with the same value. It
-// returns false if `part` is empty.
+// holds reports whether `part` is a non-empty subset of v, comparing both field names and values.
 func holds(v, part Value) bool {
 	for name, b := range part {
 		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {

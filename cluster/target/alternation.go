@@ -18,16 +18,16 @@ type PasswordServer interface {
 }
 
 // Alternation implements the rotation steps for two alternating accounts on a PasswordServer.
-// Before each change, it logs in to confirm that the server is still in the state that this attempt
-// expects. A delayed call that starts after a later rotation therefore changes nothing.
+// Before each change, it logs in to confirm that the server's passwords are as expected. This keeps
+// a delayed call from undoing a later rotation.
 type Alternation struct {
 	*PasswordCall
 	Server PasswordServer
 }
 
 // CheckNotAdmin returns an error if the rotation would revoke the password of the administrator
-// account that performs it. That is allowed only when the administrator's own secret is being
-// rotated.
+// account that it logs in with. It returns nil if the secret being rotated is the administrator's
+// own.
 func (t Alternation) CheckNotAdmin() error {
 	where := t.Attempt.Config[OptionAdmin]
 	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
@@ -68,7 +68,8 @@ func (t Alternation) Apply(ctx context.Context) error {
 	return t.Server.Grant(ctx, t.Attempt.New)
 }
 
-// VerifyNew logs in with the new credentials, so that Retire never revokes the only valid ones.
+// VerifyNew checks that the server accepts the new credentials. Retire calls it before revoking the
+// old credentials.
 func (t Alternation) VerifyNew(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
 	if IsRejected(err) {

@@ -80,9 +80,9 @@ func (o *Options) PasswordCall() PasswordCall {
 // PasswordLength reads the "length" option, which must be from 16 to 128.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the "mode" option. Its value is either "alternating" or the `single` argument,
-// which is the target's default mode with one account. In alternating mode, ReadMode also reads the
-// two account names from the option that the `name` argument specifies.
+// ReadMode reads the "mode" option. Its value is "alternating" or, by default, the mode named by
+// the `single` argument. In alternating mode, ReadMode also reads two account names from the option
+// named by the `name` argument.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -99,8 +99,8 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin initializes the call. The last argument is the error from parsing the options. If it is not
-// nil, Begin returns it as a permanent error.
+// Begin initializes the call. The `wrong` argument is the error from parsing the options, if any.
+// Begin returns that error, marked as permanent.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {

@@ -18,8 +18,8 @@ type DryRunner interface {
 type Report struct {
 	Findings []Finding
 	// Gap estimates how long logins would fail during a rotation. It is set only if the account has
-	// one password at a time. The target estimates the time from changing the password until all
-	// servers have verified it. The leader then adds the time for its own Raft commits.
+	// one password at a time. A target's estimate covers changing and verifying the password, and
+	// the leader adds the time for its Raft commits.
 	Gap time.Duration
 }
 

@@ -27,8 +27,8 @@ func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
-// NetworkError describes a failed connection. It includes the original text only for dial errors,
-// which contain addresses but never transferred data.
+// NetworkError describes a failed connection. It quotes the text of err only if err is a dial
+// error, because other errors could contain transferred data.
 func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	var (
 		unknown x509.UnknownAuthorityError
@@ -51,12 +51,12 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// IsRejected reports whether err wraps ErrRejected. Such an error is not always permanent: an
-// administrator's login may be rejected just because its own password is being rotated.
+// IsRejected reports whether err wraps ErrRejected. A rejected login is not always permanent: the
+// administrator's password may be in the middle of its own rotation.
 func IsRejected(err error) bool { return errors.Is(err, ErrRejected) }
 
-// PermanentIfRejected marks a rejected login as a permanent error. Verify uses it because the new
-// password has already been set, so retrying does not help.
+// PermanentIfRejected marks a rejected login as a permanent error, so that the step is not retried
+// indefinitely. Other errors are returned unchanged.
 func PermanentIfRejected(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && IsRejected(err) {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRejected)}

@@ -5,11 +5,12 @@ import (
 	"errors"
 )
 
-// This file has the code that the webhook and command targets share. Both leave the actual changes
-// to user-supplied code. The only read-only operation that this code offers is "verify".
+// This file has helpers for the webhook and command targets. Both targets delegate their changes to
+// user-supplied code, whose only read-only operation is "verify".
 
-// VerifyCurrent asks the user-supplied code whether the current value is valid. It skips the check
-// and returns nil if the attempt is a reset, or if the secret does not have the field yet.
+// VerifyCurrent asks the user-supplied code whether the secret's current value is valid. It skips
+// the check and returns nil if the secret does not have the given field yet, or if the user ran
+// `hizo rotation run --reset`.
 func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
@@ -27,10 +28,9 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify returns the attempt to send to user-supplied code for verification. When the
-// current value is verified instead of the new one, the returned attempt gets a different, slightly
-// smaller ID. The reason is that the code may cache its responses by ID, so one ID must never stand
-// for two values.
+// AttemptForVerify returns the attempt to send in a verification request. When the current value is
+// being verified, the result has a different ID. The user-supplied code may cache responses by ID,
+// and must not confuse the current value with the new value.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])

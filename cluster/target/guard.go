@@ -89,10 +89,9 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	return nil
 }
 
-// GuardedDialer returns a dialer that is protected by a Guard. The `allow` argument lists networks
-// that are never blocked, and the `members` function returns the hosts of the cluster members. The
-// `setting` argument names the configuration key behind `allow`, so that error messages can point
-// to it.
+// GuardedDialer returns a dialer that is protected by a Guard. The `allow` and `members` arguments
+// become Guard.Allow and Guard.Cluster. The `setting` argument is the configuration key that error
+// messages tell the user to change.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
 	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
@@ -128,7 +127,8 @@ func (g Guard) Transport(roots *x509.CertPool, serverName string) *http.Transpor
 	}
 }
 
-// HTTPError describes a failed request to u without including any text that the server sent.
+// HTTPError describes a failed request to the given URL, without including any text that the server
+// sent.
 func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 	port := 443
 	if p, err := net.LookupPort("tcp", u.Port()); err == nil && u.Port() != "" {

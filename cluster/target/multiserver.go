@@ -11,14 +11,13 @@ import (
 // This file has the code that the MariaDB and Redis targets share. Both manage accounts that can
 // have two passwords at once, on several servers.
 
-// loginTimeout limits the login at one of several servers, so that a hung server leaves time for
-// the others.
+// loginTimeout limits the time to log in to each server, so that one hung server cannot use up the
+// whole deadline.
 const loginTimeout = 5 * time.Second
 
-// VisitAll calls visit concurrently for each address, and returns the errors in the same order. The
-// timeout of each call is loginTimeout or half of the time that ctx has left, whichever is shorter.
-// If a call returns in time, its context is not canceled until ctx is done, so its connection stays
-// usable.
+// VisitAll calls `visit` concurrently for each address, and returns the errors in the same order.
+// Each call times out after loginTimeout, or after half of the time left in ctx if that is shorter.
+// A connection that a call opens in time stays usable until ctx is done.
 func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx context.Context, i int) error) []error {
 	timeout := loginTimeout
 	if end, ok := ctx.Deadline(); ok {
@@ -42,8 +41,8 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 // IsPermanent reports whether err is marked with ErrPermanent.
 func IsPermanent(err error) bool { return errors.Is(err, ErrPermanent) }
 
-// Annotate returns a copy of an *Error with the given text appended to its message. The copy also
-// wraps the `mark` argument, a sentinel error that may be nil. Annotate returns nil if err is nil.
+// Annotate returns a copy of err, which should be an *Error, with `text` appended to the message.
+// The copy also wraps `mark`, an optional sentinel error. Annotate returns nil if err is nil.
 func Annotate(err, mark error, text string) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message + text, Err: errors.Join(e.Err, mark)}
@@ -51,8 +50,8 @@ func Annotate(err, mark error, text string) error {
 	return err
 }
 
-// WrongPassword returns the permanent error to report when the password in l is not the account's
-// password on the server.
+// WrongPassword returns the permanent error to report when the given login does not match the
+// account's password on the server.
 func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 	marks := errors.Join(ErrPermanent, ErrRejected)
 	if !l.Password.Equal(c.Old.Password) {
@@ -62,8 +61,8 @@ func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 		"store the right one with `hizo secret put`, or set a new one with `hizo rotation run --reset`", l.Username, at)
 }
 
-// MustVerifyOld reports whether the server must accept the old credentials before anything is
-// changed. It is false if there are none, or if the attempt is a reset.
+// MustVerifyOld reports whether the old credentials must be verified before anything is changed. It
+// returns false if there are no old credentials, or if the attempt is a password reset.
 func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
 
 // NextAccount returns the name of the account that gets the new password. It returns an error if

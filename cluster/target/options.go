@@ -142,9 +142,8 @@ func (o *Options) OptionalAddress(port int) Address {
 	return a
 }
 
-// Addresses reads an option that lists HOST or HOST:PORT entries, such as verify_at. The default
-// port and the TLS settings are copied from the given Address, which should come from
-// Options.Address.
+// Addresses reads an option that lists HOST or HOST:PORT entries, such as verify_at. The `like`
+// argument supplies the default port and the TLS settings, and should come from Options.Address.
 func (o *Options) Addresses(name string, like Address) []Address {
 	var all []Address
 	for _, text := range o.List(name) {

@@ -24,8 +24,8 @@ func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time)
 	r.Header.Set("Signature", "hizo=:"+signature+":")
 }
 
-// sign builds the signature base of RFC 9421, section 2.5. It returns the MAC of that text, and the
-// value of its @signature-params component.
+// sign builds the signature base (RFC 9421, section 2.5) for the `covered` components. It returns
+// the HMAC of the signature base, and the value of the @signature-params component.
 func sign(r *http.Request, covered []string, params string, key []byte) (signature, input string) {
 	var base, list strings.Builder
 	for i, name := range covered {

@@ -19,9 +19,9 @@ import (
 // Value is one version of a secret: its fields by name.
 type Value = map[string]secret.Bytes
 
-// Attempt is one attempt to rotate one secret. Its New value never changes once it is staged. A
-// repeated call, or a delayed call from a former Raft leader that was paused, can therefore only
-// set the same value again.
+// Attempt is one attempt to rotate one secret. The New field never changes after the Stage step. A
+// repeated or delayed call, even from a former Raft leader, can therefore only set the same value
+// again.
 type Attempt struct {
 	ID          [16]byte // later attempts have larger IDs
 	Cluster     [16]byte // ID of the Hizo cluster
@@ -40,10 +40,11 @@ type Attempt struct {
 type Target interface {
 	// Check validates the options before a rotation is stored. The error is shown to the user.
 	Check(config map[string]string) error
-	// Stage returns the next value of the secret. It first verifies that the server accepts the old
-	// value, unless a.Reset is set. It changes nothing that a job uses. If the server generates the
-	// values, Stage requests one from it. Before that, Stage revokes any values that earlier calls
-	// requested but never received.
+	// Stage returns the next value of the secret, without changing anything that a job uses. It
+	// first verifies that the server accepts the old value, unless a.Reset is set.
+	//
+	// If the server generates the values, Stage first revokes unused values from earlier calls, and
+	// then requests a new value.
 	Stage(ctx context.Context, a Attempt) (Value, error)
 	// Apply sets the new value at the server, in addition to the old one if the server can hold
 	// both.
@@ -52,15 +53,15 @@ type Target interface {
 	Verify(ctx context.Context, a Attempt) error
 	// Retire revokes the old value at the server.
 	Retire(ctx context.Context, a Attempt) error
-	// Fence aborts the attempt: it terminates everything that is still running for the attempt, and
-	// rolls back its changes. Another attempt may begin afterwards.
+	// Fence aborts the attempt: it terminates the attempt's running operations and rolls back the
+	// attempt's changes. Another attempt may begin afterwards.
 	Fence(ctx context.Context, a Attempt) error
 }
 
-// SingleValued is implemented by a Target whose accounts, depending on the options, may have only
-// one password at a time. For such an account, Apply invalidates the old value, and jobs cannot log
-// in until the new version becomes current. To keep that outage short, the leader aborts the
-// attempt early if Verify fails.
+// SingleValued is implemented by a Target that, with some options, can hold only one password per
+// account. In that case Apply invalidates the old password, and jobs cannot log in until the
+// secret's new version becomes current. To keep this outage short, the leader aborts the attempt
+// early if Verify fails.
 type SingleValued interface {
 	HoldsOneValue(config map[string]string) bool
 }
@@ -68,15 +69,15 @@ type SingleValued interface {
 // Prober is implemented by a Target that can check whether its servers are up without using any
 // secret. Because no secret is read, the leader can poll often without writing audit records.
 type Prober interface {
-	// CountReachable returns how many servers are accepting logins, among those that a rollback
-	// (Target.Fence) must reach. It must return when ctx is done.
+	// CountReachable returns the number of servers that are accepting logins. It counts only the
+	// servers that a rollback (Target.Fence) must reach. It must return when ctx is done.
 	CountReachable(ctx context.Context, config map[string]string) int
 }
 
 // Completer is implemented by a Target that fills in default options when a rotation is configured.
 // The defaults are stored with the rotation.
 type Completer interface {
-	// Complete returns the options to store for a rotation that is being configured. The present
+	// Complete returns the options to store for a rotation that is being configured. The `present`
 	// argument is the secret's current value, or nil.
 	Complete(config map[string]string, present Value) (map[string]string, error)
 }
@@ -106,8 +107,8 @@ var ErrPermanent = errors.New("trying again does not help")
 // for connection limits, host rules or missing privileges.
 var ErrRejected = errors.New("the password is rejected")
 
-// ErrUnchanged marks an error from Apply when the target knows that the attempt has not changed the
-// server, and that no request still in flight can change it. The attempt then needs no Fence.
+// ErrUnchanged marks an Apply error that is known to have left the server unchanged, with no
+// request still in flight. The attempt then needs no rollback (Fence).
 var ErrUnchanged = errors.New("nothing was changed")
 
 // ErrPartial marks an error from Drop when the user was dropped or disabled on some servers, but
@@ -115,8 +116,9 @@ var ErrUnchanged = errors.New("nothing was changed")
 // worth trying.
 var ErrPartial = errors.New("done at some servers only")
 
-// Error describes a failed call. It is stored in the replicated state and shown to users. So
-// Message contains neither a secret nor text from a server, which could echo a secret.
+// Error describes a failed call. The error is stored in the replicated state and shown to users, so
+// Message must not contain secrets. Message must not quote the server either, because the server
+// could echo a secret.
 type Error struct {
 	Kind string // kind of target
 	// "stage", "apply", "verify", "retire" or "fence" for a rotation; "create", "renew" or "drop"

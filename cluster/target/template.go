@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// A lease role, which configures temporary database users, can have SQL statements that run when
-// such a user is created or dropped. The statements can contain two placeholders, each of which is
-// replaced by fully quoted text:
+// A lease role is the configuration for temporary database users. It can include SQL statements
+// that run when a user is created or dropped. Two placeholders in the statements are replaced by
+// quoted text:
 //
 //	{{name}}      the user, as an identifier
 //	{{expires}}   the expiry of the lease, as a literal
@@ -56,8 +56,8 @@ type UserCall struct {
 	Admin Login
 }
 
-// Begin initializes the call. The `wrong` argument is the error from parsing the options. If it is
-// not nil, Begin returns it as a permanent error.
+// Begin initializes the call. The `wrong` argument is the error from parsing the options, if any.
+// Begin returns that error marked as permanent.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {

@@ -81,7 +81,8 @@ func (c *completeCmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// complete resolves words against the command grammar and returns the completions of the last word.
+// complete returns the shell completions for `last`, the word being typed. The `words` argument
+// holds the preceding words of the command line.
 func complete(s *cli.Session, node *kong.Node, words []string, last string) []string {
 	flags := slices.Clone(node.Flags)
 	position := 0

@@ -45,8 +45,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	out := ctx.Stdout
 	file, _ := out.(*os.File)
 	if node.Leaf() {
-		// kong cannot detect the terminal width, because it writes to a buffer here. Pass the width
-		// in COLUMNS, which kong also reads.
+		// kong cannot detect the terminal width when it writes to a buffer, so pass the width in
+		// the COLUMNS environment variable.
 		if width, _, err := term.GetSize(int(file.Fd())); err == nil && width > 0 && os.Getenv("COLUMNS") == "" {
 			_ = os.Setenv("COLUMNS", strconv.Itoa(width))
 		}
@@ -109,7 +109,8 @@ func writeGroupHelp(b *strings.Builder, node *kong.Node, globals []*kong.Flag) {
 	fmt.Fprintf(b, "\nRun \"%s <command> --help\" for details and examples.\n", node.FullPath())
 }
 
-// writeWrapped writes prefix and text. Further lines are indented by the width of prefix.
+// writeWrapped writes `prefix` followed by the word-wrapped `text`. Continuation lines are indented
+// by the width of the prefix.
 func writeWrapped(b *strings.Builder, prefix, text string) {
 	line := prefix
 	for _, word := range strings.Fields(text) {

@@ -116,8 +116,8 @@ func execute(args []string) int {
 		defer stop()
 	}
 	defer s.Close()
-	// Pass a *client.Client to each command whose Run method takes one. Such a command fails before
-	// it runs if the configuration is unusable.
+	// Provide a *client.Client to each command whose Run method takes one. If the client cannot be
+	// created, the command fails before it runs.
 	if err := command.BindToProvider(s.Connect); err != nil {
 		return s.Fail(err)
 	}
@@ -128,7 +128,7 @@ func execute(args []string) int {
 }
 
 // parse parses a command line into c. Building the whole grammar takes longer than running most
-// commands, so parse first tries a grammar with only the command that args names.
+// commands, so parse first tries a reduced grammar that contains only the requested command.
 func parse(c *grammar, args []string) (*kong.Context, error) {
 	if command := namedCommand(args); command != nil {
 		root := &struct {
@@ -152,9 +152,9 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 	return parsed, nil
 }
 
-// namedCommand finds the first argument that names a top-level command, and returns an option that
-// adds only that command to the parser. It returns nil if no argument names a command. It also
-// returns nil for help, the man page and shell completion, which need all commands.
+// namedCommand returns a parser option that defines only the first top-level command named in args.
+// It returns nil if args name no command. It also returns nil for help, the man page and shell
+// completion, which need all commands.
 func namedCommand(args []string) kong.Option {
 	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
 		return nil

@@ -12,9 +12,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// suggestCommand replaces the parser's "unknown command" error with one that also suggests similar
-// subcommands at deeper levels. The parser itself looks at one level only. Other errors are
-// returned unchanged.
+// suggestCommand improves the parser's "unknown command" error by suggesting similar commands,
+// including nested subcommands. It returns other errors unchanged.
 func suggestCommand(err error) error {
 	p, ok := errors.AsType[*kong.ParseError](err)
 	rest, unexpected := strings.CutPrefix(err.Error(), "unexpected argument ") // kong has no error type for this case

@@ -39,9 +39,9 @@ func (c *checkCmd) Run(out output) error {
 	if err := hardenProcess(false); err != nil { // disable core dumps and ptrace before reading the HSM's PIN
 		return err
 	}
-	// Keep catching signals until the check returns, so that a second signal cannot kill the
-	// process before it deletes its test keys from the HSM. The check always returns, because each
-	// call to the HSM has a timeout.
+	// Catch signals until the check returns, so that even a repeated signal cannot kill the process
+	// before the test keys are deleted from the HSM. The check cannot hang, because each HSM call
+	// has a timeout.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	return checkToken(ctx, cfg, 500*time.Millisecond, out)

@@ -19,9 +19,8 @@ func hardenProcess(lockMemory bool) error {
 	if !lockMemory {
 		return nil
 	}
-	// With MCL_ONFAULT, each page is locked when it is first used. Without that flag, the kernel
-	// would allocate all mapped memory at once, including each thread's whole stack and the memory
-	// that Go has released.
+	// MCL_ONFAULT locks each page on first use. Without it, the kernel would immediately allocate
+	// all mapped memory, including unused stack space and memory that Go has released.
 	switch err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); {
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.ENOMEM):
 		return fmt.Errorf("memory_lock: %w; grant CAP_IPC_LOCK or raise RLIMIT_MEMLOCK (systemd: LimitMEMLOCK=infinity), or set memory_lock: false", err)

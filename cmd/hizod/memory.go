@@ -13,13 +13,12 @@ import (
 )
 
 // minGarbage is the minimum heap growth between garbage collections, in bytes. A node's live heap
-// is small and each request allocates, so with Go's default a busy node would collect ten times a
-// second.
+// is small, so with Go's default setting a busy node would collect ten times a second.
 const minGarbage = 32 << 20
 
-// limitMemory tunes the garbage collector. Unless GOMEMLIMIT is set, it sets the soft memory limit
-// to three quarters of the available memory, leaving a quarter for the database and the HSM's
-// library. Unless GOGC is set, it lets gcPercent determine the heap growth between collections.
+// limitMemory tunes the garbage collector. Unless GOMEMLIMIT is set, the soft memory limit becomes
+// three quarters of the available memory. The last quarter is left for the database and the HSM
+// library. Unless GOGC is set, paceCollector adjusts it after each collection.
 func limitMemory() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(availableMemory(os.DirFS("/")) / 4 * 3)
@@ -43,16 +42,15 @@ func paceCollector(struct{}) {
 }
 
 // gcPercent returns the GOGC value for a heap with the given numbers of live and scannable bytes.
-// Like Go's default, it lets the heap double between collections. However, it does not count large
-// pointer-free buffers, which the collector need not scan. Otherwise the 64 MiB buffer of each
-// running password hash would inflate the heap.
+// Like Go's default, it lets the heap double between collections. However, large pointer-free
+// buffers, such as the 64 MiB of a running password hash, do not count toward that growth.
 func gcPercent(live, scanned uint64) int {
 	garbage := max(minGarbage, min(live, 2*scanned))
 	return int(max(1, 100*garbage/max(live, 4<<20))) // the Go runtime treats any smaller heap as 4 MiB
 }
 
-// availableMemory returns the memory available to this process, in bytes: the machine's memory or
-// the lowest limit of the process's control groups (cgroups(7)), whichever is less.
+// availableMemory returns the memory available to this process, in bytes. That is the machine's
+// memory, capped by the limits of the process's cgroups.
 func availableMemory(root fs.FS) int64 {
 	least := int64(math.MaxInt64)
 	lower := func(text string, unit int64) {

@@ -22,7 +22,7 @@ type notifier struct {
 }
 
 // newNotifier connects to the service manager. It removes NOTIFY_SOCKET from the environment, so
-// that the programs that hizod runs to rotate secrets cannot send notifications on its behalf.
+// that child processes cannot send notifications on hizod's behalf.
 func newNotifier(log *slog.Logger) *notifier {
 	path := os.Getenv("NOTIFY_SOCKET")
 	os.Unsetenv("NOTIFY_SOCKET")

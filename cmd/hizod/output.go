@@ -40,8 +40,8 @@ func (o output) printJSON(result fields) error {
 	return json.NewEncoder(o.stdout).Encode(result)
 }
 
-// notes returns the writer for warnings and instructions to the user. With --json it is standard
-// error, so that standard output holds only JSON.
+// notes returns the writer for warnings and instructions to the user. With --json, they go to
+// standard error, so that standard output holds only JSON.
 func (o output) notes() io.Writer {
 	if o.json {
 		return os.Stderr

@@ -18,9 +18,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pgbouncerCmd runs a postgres.Companion, a small server that updates PgBouncer's auth_file when
-// Hizo rotates a database password. It runs on the PgBouncer machine, needs neither a local Hizo
-// node nor a Hizo login, and is safe to kill at any time.
+// pgbouncerCmd runs a postgres.Companion: a small server on the PgBouncer machine that updates
+// PgBouncer's auth_file when Hizo rotates a database password. The server needs no local Hizo node
+// and no Hizo login. It is safe to kill at any time.
 type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
@@ -65,7 +65,7 @@ func (c *pgbouncerCmd) serve(listener net.Listener, log *slog.Logger) error {
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
 		// Log HTTP server errors only at debug level, because unauthenticated clients can trigger
-		// them. If a Hizo node's TLS handshake fails, that node logs the failure on its own side.
+		// them.
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),

@@ -170,7 +170,7 @@ func (c *recoverCmd) plan(o *recovery.Offline) (*recovery.Plan, error) {
 	return o.Plan(req)
 }
 
-// readReport extracts a node's report from a file, which may hold the whole output of `hizod
+// readReport extracts a node's report from a file. The file may hold the complete output of `hizod
 // recover`, as text or JSON.
 func readReport(path string) (string, error) {
 	f, err := os.Open(path)
@@ -190,10 +190,9 @@ func readReport(path string) (string, error) {
 	return "", fmt.Errorf("%s holds no report: save the output of `hizod recover` on the other node in it", path)
 }
 
-// checkUnreachable returns an error if a node that was declared lost still accepts connections.
-// Such a node could form a quorum with other nodes, which would result in two clusters with the
-// same name (split brain). The check cannot tell a new, empty node at the same address from the
-// lost one, so that node must be stopped too.
+// checkUnreachable returns an error if anything accepts connections at the address of a node that
+// was declared lost. If such nodes were still running, they could form a second cluster (split
+// brain).
 func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

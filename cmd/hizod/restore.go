@@ -126,9 +126,8 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 	return audit.ParseTrust(string(text))
 }
 
-// readCheckpoint reads the audit log checkpoint in the --checkpoint file, which was stored outside
-// the cluster. The backup's audit log is later compared with it. readCheckpoint returns nil if the
-// flag is not set.
+// readCheckpoint reads the audit checkpoint in the --checkpoint file, or returns nil if the flag is
+// not set. The restore compares this checkpoint with the audit log in the backup.
 func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
@@ -300,7 +299,8 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 
 // printResult writes the new trust file and prints the next steps.
 func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done recovery.Restored, out output) error {
-	// add this restore, and any earlier restores that the trust file does not list yet
+	// Record this restore in the trust file, along with any earlier restores that the file does not
+	// list yet.
 	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) {
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)
@@ -324,7 +324,7 @@ Verify the audit log from now on with this trust file:
 		return out.print(result, "%s\n", trust.String())
 	}
 	if err := os.WriteFile(c.TrustOutput, []byte(trust.String()+"\n"), 0o644); err != nil {
-		// print the new trust file instead, so that it is not lost
+		// The trust file could not be written, so print its content.
 		_ = out.print(result, "%s\n", trust.String())
 		return fmt.Errorf("the cluster is restored, but its trust file was not written: keep the line above: %w", err)
 	}

@@ -20,8 +20,8 @@ import (
 // identity key.
 const identityFile = "identity"
 
-// openNodeSeal opens the configured seal (HSM, TPM or key file). If data_dir belongs to a cluster
-// member, it accepts only that member's seal.
+// openNodeSeal opens the configured seal (HSM, TPM or key file). If the node is already a cluster
+// member, the seal must hold the node's existing identity key.
 func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // check the format first, because opening a seal may write to data_dir
 		return nil, err
@@ -69,8 +69,8 @@ func writeIdentity(dataDir string, s seal.Seal) error {
 	return os.Chmod(path, 0o644)
 }
 
-// stopAtRejectedPIN shuts the node down if the HSM rejects the PIN while the node is running. The
-// node could not recover without a restart, because it reads the PIN file only at startup.
+// stopAtRejectedPIN shuts the running node down if the HSM rejects the PIN. A restart is needed in
+// that case, because the node reads the PIN file only at startup.
 func stopAtRejectedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
 	if token, ok := s.(interface{ Rejected() <-chan error }); ok {
 		select {

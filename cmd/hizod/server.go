@@ -98,8 +98,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
-	// Mark the audit sink directories in the background. They may be on a network file system, and
-	// a hung file server must not block startup.
+	// Write the marker files in the audit sink directories in the background, so that a hung
+	// network file system cannot block startup.
 	go markSinkDirectories(cfg.Audit, cfg.Node, log)
 	tasks := []cluster.LeaderTask{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
 	if backups != nil {
@@ -134,6 +134,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
 		Metrics: metrics,
 	}
+	serving.Limits.Rates.Logins = cfg.Clients.Logins.Rate()
 	if backups != nil {
 		serving.Backups = backupAdapter{backups, node}
 	}
@@ -181,8 +182,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	closing, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	if node.IsLeader() {
-		// Transfer leadership while the clients' port is still open, so that new calls learn which
-		// node is the new leader.
+		// Transfer leadership before closing the client port, so that this node can still tell
+		// clients who the new leader is.
 		_ = node.TransferLeadership(closing, "") // TransferLeadership logs its own failure, and the node stops anyway
 	}
 	srv.Shutdown(closing)

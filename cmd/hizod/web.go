@@ -29,8 +29,8 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 	}}
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
-		// the web UI's key can't be decrypted; start without it, because the cluster may need this
-		// node for quorum
+		// The web UI's key can't be decrypted. Start the node anyway, because the cluster may need
+		// it for quorum.
 		if errors.Is(err, seal.ErrAuth) {
 			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`",
 				"error", err)
@@ -63,9 +63,8 @@ func serveWeb(
 	leader := func() (id, port string) {
 		id, port = node.ProxyTarget()
 		if _, sealed := node.Keyring(); sealed != nil || port != "" {
-			// This node is sealed, or the cluster does not trust it. Serve the browser locally
-			// instead of forwarding it to the leader, so that the login page can show what the node
-			// is waiting for.
+			// This node is sealed, or the cluster does not trust it. Do not forward the browser to
+			// the leader, so that this node's own login page can explain the problem.
 			return "", ""
 		}
 		return id, ""

@@ -64,9 +64,9 @@ func (c *webRequestCmd) Run(out output) error {
 	return out.print(fields{"csr_pem": string(request)}, "%s", request)
 }
 
-// webKeyFile is the file in the data directory that holds the web UI's P-256 key (SEC 1), encrypted
-// by the node's seal. The key is decrypted into memory and used there, so that TLS handshakes from
-// unauthenticated clients put no load on the HSM.
+// webKeyFile is the file in the data directory that holds the web UI's P-256 private key (SEC 1),
+// encrypted by the node's seal. TLS handshakes use a decrypted copy in memory, so that
+// unauthenticated clients cannot put load on the HSM.
 const webKeyFile = "web-key"
 
 // webKey reads the web UI's private key, or generates the key if there is none.

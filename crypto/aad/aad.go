@@ -24,7 +24,7 @@ func Tuple(domain string, fields ...[]byte) []byte {
 	return b
 }
 
-// AppendBytes appends the length of field (4 bytes, big endian) and then field itself to b. To
+// AppendBytes appends one field to b, preceded by the field's length (4 bytes, big endian). To
 // start a tuple, first call AppendString(buf, domain).
 func AppendBytes(b, field []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(field)))

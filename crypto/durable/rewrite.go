@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// Rewrite is like WriteFile, for an existing file that another program reads: it preserves the
-// file's owner, group and mode. It returns an error that matches fs.ErrNotExist if the file is
-// missing, or fs.ErrPermission if the owner can't be preserved.
+// Rewrite is like WriteFile, but preserves the owner, group and mode of an existing file. The error
+// matches fs.ErrNotExist if the file is missing, or fs.ErrPermission if the owner can't be
+// preserved.
 func Rewrite(path string, content []byte) error {
 	info, err := os.Stat(path)
 	if err != nil {

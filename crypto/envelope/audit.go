@@ -16,13 +16,13 @@ import (
 //
 //	sealed = scheme(1) generation(4) ciphertext of salt(16) ‖ plaintext
 //
-// An unsealed node uses scheme 3, which encrypts with a subkey of the audit key
-// (keyring.SealSalted). Subkeys are needed because every request has an audit record, and one
-// AES-GCM key may encrypt only a limited number of messages. A sealed node has no access to the
-// keys. It uses scheme 2, which encrypts to the cluster's audit public key.
+// An unsealed node uses scheme 3, which encrypts with a subkey of the audit key (see
+// keyring.SealSalted). Subkeys avoid AES-GCM's limit on the number of messages per key. A sealed
+// node cannot access the audit key, so it uses scheme 2, which encrypts to the cluster's audit
+// public key.
 //
-// The audit log's Merkle tree holds hashes of these bytes. The salt prevents guessing the plaintext
-// from such a hash.
+// The audit log's Merkle tree holds a hash of the encrypted part. The salt prevents guessing the
+// plaintext from that hash.
 const (
 	auditHPKE   = 2
 	auditSalted = 3
@@ -49,9 +49,9 @@ func salted(body []byte) []byte {
 	return append(b, body...)
 }
 
-// SealAudit encrypts body with the given generation of the keyring.Audit key, and returns the
-// encrypted part of an audit record. The bind argument is the record's public part, as encoded by
-// AuditBind. The result is 66 bytes longer than body.
+// SealAudit encrypts the confidential fields (`body`) of an audit record with the given generation
+// of the keyring.Audit key. The `bind` argument holds the record's public fields, as encoded by
+// AuditBind. The result is 66 bytes longer than `body`.
 //
 // It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
 // keyring.ErrClosed.
@@ -65,11 +65,11 @@ func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byt
 	return auditBody(auditSalted, generation, sealed), nil
 }
 
-// SealAuditTo is like SealAudit, but is for a node in the sealed state, which has no keyring. It
-// encrypts with HPKE (RFC 9180) to the given public key, which must belong to the given generation
-// of keyring.AuditHPKE. The result is hybrid.Overhead+21 bytes longer than body.
+// SealAuditTo is like SealAudit, but works on a sealed node, which has no keyring. It encrypts with
+// HPKE (RFC 9180). The `public` argument must be the public key of the given generation of
+// keyring.AuditHPKE. The result is hybrid.Overhead+21 bytes longer than `body`.
 //
-// It returns hybrid.ErrPublicKey if public is not a valid key of hybrid.PublicSize bytes.
+// It returns hybrid.ErrPublicKey if the public key is invalid.
 func SealAuditTo(public []byte, cluster [16]byte, generation uint32, bind, body []byte) ([]byte, error) {
 	sealed, err := hybrid.Seal(public, auditAAD(cluster, auditHPKE, generation, bind), salted(body))
 	if err != nil {

@@ -9,10 +9,9 @@ import (
 
 const jsonMark = "#json:"
 
-// JSONMark returns the name of the marker for a field. A marker is an extra, empty entry in a
-// secret's map of fields. Its presence means that the field holds JSON instead of text: 5432
-// instead of "5432". A marker's name cannot collide with a valid field name. Markers are encrypted
-// together with the fields.
+// JSONMark returns the name of a field's JSON marker. The marker says that the field holds JSON,
+// such as the number 5432, instead of text. It is stored as an extra, empty field of the secret,
+// under a name that no real field can have.
 func JSONMark(field string) string { return jsonMark + field }
 
 // TakeJSONMarks removes the JSONMark entries from a value, and returns the sorted names of the

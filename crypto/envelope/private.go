@@ -31,8 +31,7 @@ func appendText[T string | []byte](b []byte, s T) []byte {
 }
 
 // AppendPrivatePart appends the encoding of a PrivatePart to b. The address may be the zero Addr.
-// The claims must already be encoded with EncodeClaims, so that the caller can encode them once for
-// all requests of a principal.
+// The `claims` argument must be a result of EncodeClaims.
 func AppendPrivatePart(b []byte, addr netip.Addr, reason string, request [16]byte, claims []byte) []byte {
 	b = append(b, privateFormat)
 	var text [64]byte
@@ -106,8 +105,8 @@ func DecodePrivatePart(b []byte) (PrivatePart, error) {
 	return p, nil
 }
 
-// AuditBind encodes the public part of an audit record as AAD for SealAudit and OpenAudit. This
-// prevents moving the encrypted part to a record with another principal, action or resource.
+// AuditBind encodes the public fields of an audit record as AAD for SealAudit and OpenAudit. As a
+// result, a ciphertext cannot be moved to a record with another principal, action or resource.
 func AuditBind(principal, action, resource string) []byte {
 	b := aad.AppendString(make([]byte, 0, 12+len(principal)+len(action)+len(resource)), principal)
 	b = aad.AppendString(b, action)

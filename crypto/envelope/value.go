@@ -78,8 +78,8 @@ type Sealed struct {
 	Ciphertext []byte // encrypted fields: the length of their encoding plus aesgcm.Overhead
 }
 
-// SealValue encrypts value, a map from field names to contents, with AES-256-GCM under a new data
-// key. It wraps the data key with the given generation of the vault's key. The caller wipes value.
+// SealValue encrypts a secret's fields with AES-256-GCM under a new data key. It wraps the data key
+// with the given generation of the vault's key. The caller must wipe the `value` map.
 //
 // It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
 // keyring.ErrClosed.

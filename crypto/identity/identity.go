@@ -28,9 +28,9 @@ type Algorithm struct {
 	fits func(crypto.PublicKey) bool
 }
 
-// algorithms returns all supported algorithms. A new entry needs a new cluster feature level, so
-// that it is not used while older builds, which can't verify its signatures, are still in the
-// cluster. Never change or remove an entry: stored checkpoints and logs depend on it.
+// algorithms returns all supported algorithms. Give a new entry a new Level, so that it is not used
+// until every cluster member supports it. Never change or remove an entry, because stored
+// checkpoints and logs depend on it.
 func algorithms() []Algorithm {
 	return []Algorithm{
 		{
@@ -55,8 +55,8 @@ var (
 	ErrSignature = errors.New("the signature does not verify")
 )
 
-// Of returns the algorithm of a public key, or ErrAlgorithm if it has none. The only algorithm is
-// ECDSA on P-256 with SHA-256 (FIPS 186-5).
+// Of returns the signature algorithm for a public key, or ErrAlgorithm if the key is unsupported.
+// The only supported algorithm is ECDSA on P-256 with SHA-256 (FIPS 186-5).
 func Of(public crypto.PublicKey) (Algorithm, error) {
 	for _, a := range algorithms() {
 		if a.fits(public) {
@@ -88,8 +88,9 @@ func Sign(signer crypto.Signer, message []byte) ([]byte, error) {
 	return crypto.SignMessage(signer, rand.Reader, message, a.Hash)
 }
 
-// Verify checks a result of Sign against pkix, a DER SubjectPublicKeyInfo. It returns ErrAlgorithm
-// if Parse rejects the key, and ErrSignature if the signature is invalid.
+// Verify checks a signature created by Sign. The `pkix` argument is the signer's public key, as a
+// DER SubjectPublicKeyInfo. Verify returns ErrAlgorithm if Parse rejects the key, and ErrSignature
+// if the signature is invalid.
 func Verify(pkix, message, signature []byte) error {
 	public, a, err := Parse(pkix)
 	if err != nil {

@@ -33,7 +33,7 @@ import (
 // whose purpose the Vault function returns.
 const (
 	Audit       = "audit"       // key for the encrypted parts of audit records
-	AuditHPKE   = "audit-hpke"  // key pair for the encrypted parts of audit records that a sealed node writes
+	AuditHPKE   = "audit-hpke"  // key pair with which a sealed node encrypts its audit records
 	MAC         = "mac"         // key that authenticates stored objects such as users and tokens
 	Password    = "password"    // key that encrypts password hashes
 	Fingerprint = "fingerprint" // key for keyed digests (fingerprints) of requests
@@ -105,9 +105,11 @@ func Static(keys ...WrappedKey) Loader {
 
 // Keyring decrypts keys on demand and caches them in memory. It is safe for concurrent use.
 //
-// Every method that uses an existing key can return these key lookup errors: ErrClosed after Close,
-// ErrPurpose for an unknown purpose, ErrNoKey or another error of the Loader, and ErrOtherRoot or
-// ErrAuth if the key can't be unwrapped.
+// Every method that uses an existing key can return these key lookup errors:
+//   - ErrClosed after Close
+//   - ErrPurpose for an unknown purpose
+//   - ErrNoKey, or another error from the Loader
+//   - ErrOtherRoot or ErrAuth if the key can't be unwrapped
 type Keyring struct {
 	cluster [16]byte
 	rootGen uint32
@@ -135,9 +137,9 @@ type key struct {
 	hpke func() (*hybrid.Key, error)
 }
 
-// Open returns the keyring for a root key. The caller may wipe root afterward. It returns ErrRoot
-// if root is not Valid. Open does not decrypt any key, so a wrong root key is detected only later,
-// as ErrAuth when a key is first used.
+// Open returns the keyring for a root key, or ErrRoot if the root key is invalid. The caller may
+// wipe the root key afterward. Open decrypts nothing, so a wrong root key shows up only later, as
+// ErrAuth.
 func Open(root Root, rootGeneration uint32, cluster [16]byte, load Loader) (*Keyring, error) {
 	wrap, err := wrapper(root)
 	if err != nil {
@@ -338,8 +340,8 @@ func newKey(raw secret.Bytes) (*key, error) {
 		}
 		use.pool.New = func() any { return hmac.New(sha256.New, sub.Reveal()) }
 	}
-	// Derive the seed of the HPKE key pair now, although the pair is created lazily. By the time
-	// the pair is first used, the raw key may have been wiped.
+	// Derive the seed of the HPKE key pair now. The pair itself is created on first use, when the
+	// raw key may already have been wiped.
 	seed, err := derive(raw, nil, "hizo/key/hpke/v1", 32)
 	if err != nil {
 		return nil, err
@@ -413,9 +415,9 @@ func (kr *Keyring) deriveFrom(k *key, id keyID, label string, n int) (sub secret
 // MACSize is the length of a MAC, in bytes.
 const MACSize = sha256.Size
 
-// MAC computes the authentication tag of a stored object that grants access, such as a user or a
-// token. The tag has MACSize bytes, and is the HMAC-SHA256 (RFC 2104) of the tuple (domain,
-// cluster, body), encoded as in package aad. For errors, see Keyring.
+// MAC computes the authentication tag of a stored object, such as a user or a token. The tag is the
+// HMAC-SHA256 (RFC 2104) of the tuple (domain, cluster, body), encoded as in package aad. It has
+// MACSize bytes. For errors, see Keyring.
 func (kr *Keyring) MAC(generation uint32, domain string, body []byte) ([]byte, error) {
 	k, err := kr.get(MAC, generation)
 	if err != nil {

@@ -7,9 +7,8 @@ import (
 )
 
 // PipelineKey returns the HPKE key pair for a pipeline's encrypted variables. The pair is derived
-// from the Pipeline key, which all pipelines share, and from a random salt that is stored with the
-// pipeline. The salt, and thus the pair, changes when the pair is rotated or the pipeline is
-// recreated. The vault and pipeline names must not contain NUL. For errors, see Keyring.
+// from the pipeline's random salt and a base key that all pipelines share. The vault and pipeline
+// names must not contain NUL. For errors, see Keyring.
 func (kr *Keyring) PipelineKey(generation uint32, vault, pipeline string, salt []byte) (*hybrid.Key, error) {
 	// Names contain no NUL, so two pipelines never have the same label.
 	label := "pipeline/" + vault + "\x00" + pipeline + "\x00" + hex.EncodeToString(salt)

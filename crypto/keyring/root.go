@@ -73,8 +73,8 @@ func (r Root) ID() RootID {
 }
 
 // BackupMAC returns the 32-byte HMAC-SHA256 (RFC 2104) of a backup's digest. The MAC key is derived
-// from the root key at the time of the backup, so the shares of an older root key can't forge a
-// backup. It returns ErrRoot if root is not Valid.
+// from the given root key, so an attacker with an older root key can't forge the backup. It returns
+// ErrRoot if the root key is invalid.
 func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -116,10 +116,10 @@ func derive(key secret.Bytes, salt []byte, info string, n int) (secret.Bytes, er
 	return secret.New(b), nil
 }
 
-// WrapForNodes encrypts root with AES-256-GCM under a key derived from nodeSecret, which is the
-// secret reconstructed from the nodes' Shamir shares. The result has RootSize+aesgcm.Overhead
-// bytes. It returns ErrRoot if root is not Valid, and an error if nodeSecret is shorter than 32
-// bytes.
+// WrapForNodes encrypts the root key with AES-256-GCM, under a key derived from nodeSecret. That
+// secret is reconstructed from the nodes' Shamir shares, and must have at least 32 bytes. The
+// result has RootSize+aesgcm.Overhead bytes. WrapForNodes returns ErrRoot if the root key is
+// invalid.
 func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -136,9 +136,9 @@ func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, erro
 	return a.Seal(root.key.Reveal(), ctx.aad("hizo/root/nodes/v1")), nil
 }
 
-// OpenForNodes decrypts a result of WrapForNodes. It returns ErrAuth if wrapped was modified or if
-// nodeSecret or ctx differs, ErrRoot if the plaintext is not a root key, and an error if nodeSecret
-// is shorter than 32 bytes.
+// OpenForNodes decrypts a result of WrapForNodes. It returns ErrAuth if the ciphertext was
+// modified, or if nodeSecret or ctx does not match. It returns ErrRoot if the plaintext is not a
+// root key. A nodeSecret shorter than 32 bytes is also an error.
 func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, error) {
 	key, err := derive(nodeSecret, nil, "hizo/root/nodes/key/v1", 32)
 	if err != nil {
@@ -156,15 +156,14 @@ func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, e
 	return RootFrom(secret.New(b))
 }
 
-// KeyHolderKey derives the key holders' HPKE key pair from seed, which is the secret reconstructed
-// from their Shamir shares. The cluster stores the public key, so it can encrypt a new root key to
-// the key holders without involving them. KeyHolderKey returns an error if seed is shorter than 32
-// bytes.
+// KeyHolderKey derives the key holders' HPKE key pair. The seed is the secret reconstructed from
+// their Shamir shares, and must have at least 32 bytes. The cluster stores the public key, so that
+// it can encrypt a new root key without asking for the shares.
 func KeyHolderKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
 
-// SealForKeyHolders encrypts root with HPKE (RFC 9180) to the key holders' public key (see
-// KeyHolderKey). The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not
-// Valid, and hybrid.ErrPublicKey if the public key is invalid.
+// SealForKeyHolders encrypts the root key with HPKE (RFC 9180) to the key holders' public key (see
+// KeyHolderKey). The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if the root key
+// is not Valid, and hybrid.ErrPublicKey if the public key is invalid.
 func SealForKeyHolders(public []byte, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -187,9 +186,9 @@ func OpenForKeyHolders(seed secret.Bytes, sealed []byte, ctx Context) (Root, err
 	return RootFrom(b)
 }
 
-// SealRootTo encrypts root for another cluster member, whose ID is in the node argument. It uses
-// HPKE (RFC 9180) with that member's ephemeral public key. The result has RootSize+hybrid.Overhead
-// bytes. It returns ErrRoot if root is not Valid, and hybrid.ErrPublicKey if the public key is
+// SealRootTo encrypts the root key to another cluster member's ephemeral public key, with HPKE (RFC
+// 9180). The `node` argument is the member's ID. The result has RootSize+hybrid.Overhead bytes. It
+// returns ErrRoot if the root key is not Valid, and hybrid.ErrPublicKey if the public key is
 // invalid.
 func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, error) {
 	if !root.Valid() {

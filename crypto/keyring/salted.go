@@ -10,10 +10,9 @@ import (
 )
 
 // With random 96-bit nonces, one key may encrypt at most 2^32 messages (NIST SP 800-38D, section
-// 8.3). Every request has an audit record, so a single audit key would reach this limit within
-// weeks. Each Keyring therefore encrypts with its own subkey, derived with HKDF from a random salt.
-// The salt is stored in front of the ciphertext. A node gets a new Keyring, and so a new subkey,
-// each time it is unsealed.
+// 8.3). The audit key encrypts a record for every request, and would reach that limit within weeks.
+// Each Keyring therefore encrypts with its own subkey, derived with HKDF from a random salt. The
+// salt is stored in front of the ciphertext.
 const (
 	saltSize     = 16
 	saltMessages = 1 << 31 // maximum number of messages per salt

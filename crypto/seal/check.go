@@ -30,10 +30,9 @@ type Speed struct {
 	Concurrent float64 // rate with CheckCallers concurrent calls
 }
 
-// Check runs every seal operation that a node needs, and verifies the results. It also takes the
-// four throughput measurements in Report. Each measurement runs for the given duration, or longer
-// if one call takes longer than that. Check returns the first error of the seal or of ctx, or an
-// error that describes a wrong result.
+// Check runs every seal operation that a node needs, verifies the results, and measures throughput.
+// Each of the four measurements runs for at least the given duration. Check stops at the first
+// error or wrong result, or when ctx is done.
 //
 // Check creates and destroys keys, and may leave some behind after an error. So pass a seal that no
 // node uses, and remove its keys afterward.

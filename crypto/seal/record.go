@@ -43,9 +43,9 @@ const (
 // wipes, or an error of the Seal.
 type MAC func(message []byte) ([]byte, error)
 
-// WrapHMAC encrypts plaintext into a FormatHMAC record, which is OverheadHMAC bytes longer than
-// plaintext. It calls mac once, and passes on its error. It returns ErrTooLarge if plaintext is
-// longer than MaxPlaintext, and an *UnsupportedError if mac does not return 32 bytes.
+// WrapHMAC encrypts plaintext into a FormatHMAC record, which is OverheadHMAC bytes longer. It
+// calls the `mac` function once, and returns any error from that call. It returns ErrTooLarge if
+// plaintext exceeds MaxPlaintext, and an *UnsupportedError if the MAC is not 32 bytes long.
 func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	if len(plaintext) > MaxPlaintext {
 		return nil, ErrTooLarge
@@ -60,9 +60,10 @@ func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	return gcm.Seal(record, make([]byte, NonceSize), plaintext, nil), nil
 }
 
-// UnwrapHMAC decrypts a result of WrapHMAC. It calls mac at most once, and passes on its error. It
-// returns ErrAuth if the record is malformed or modified, or was created with a different key,
-// handle or aad. It returns an *UnsupportedError if mac does not return 32 bytes.
+// UnwrapHMAC decrypts a result of WrapHMAC. It calls the `mac` function at most once, and returns
+// any error from that call. It returns ErrAuth if the record is malformed or modified, or if the
+// key, handle or aad does not match. It returns an *UnsupportedError if the MAC is not 32 bytes
+// long.
 func UnwrapHMAC(mac MAC, h Handle, record, aad []byte) ([]byte, error) {
 	if len(record) < OverheadHMAC || len(record) > MaxRecord || record[0] != FormatHMAC {
 		return nil, ErrAuth

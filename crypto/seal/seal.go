@@ -39,7 +39,7 @@ type Handle string
 const Local Handle = "local"
 
 // ShareHandle returns the name of the key that wraps the node's Shamir share. The `deal` argument
-// is the ID of the set of shares (see package shares).
+// is the ID of the set of shares to which that share belongs.
 func ShareHandle(deal [8]byte) Handle { return Handle("share-" + hex.EncodeToString(deal[:])) }
 
 // Check returns ErrHandle if h is not a valid name.
@@ -179,13 +179,13 @@ func EnsureKey(ctx context.Context, s Seal, h Handle) error {
 
 func fileAAD(name string) []byte { return aad.Tuple("hizo/seal/file/v1", []byte(name)) }
 
-// WriteFile encrypts record with the Local key, which it creates if necessary, and atomically
-// writes the result to path with mode 0600. The `name` argument identifies what the file contains.
-// It is authenticated with the content, so one file can't be substituted for another. However,
-// ReadFile can't detect that a file was replaced with an older version of itself.
+// WriteFile encrypts the `record` bytes with the Local key, and atomically writes the result to
+// path with mode 0600. It creates the key if necessary. The `name` argument is authenticated with
+// the data, so that ReadFile detects swapped files. ReadFile can't detect an older version of the
+// same file.
 //
-// It returns ErrTooLarge if record is longer than MaxPlaintext, and passes on errors from the seal
-// and from durable.WriteFile.
+// It returns ErrTooLarge if the data is longer than MaxPlaintext, and passes on errors from the
+// seal and from durable.WriteFile.
 func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) error {
 	if err := EnsureKey(ctx, s, Local); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -197,9 +197,9 @@ func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) er
 	return durable.WriteFile(path, b)
 }
 
-// ReadFile reads a file that WriteFile wrote with the same name. It returns fs.ErrNotExist if the
-// file is missing, ErrAuth if it was modified or belongs to another seal or name, and other errors
-// of s and of package os.
+// ReadFile decrypts a file that WriteFile wrote. It returns fs.ErrNotExist if the file is missing.
+// It returns ErrAuth if the file was modified, or was written with a different seal or `name`
+// argument. Other errors come from the seal or from package os.
 func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -230,10 +230,10 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 // maxSecretFile is the maximum size of PIN and key files, in bytes.
 const maxSecretFile = 4 << 20
 
-// ReadSecretFile reads a file with a PIN or key. The caller wipes the result. The path must name
-// either a pipe, such as /dev/fd/3, or a regular file that belongs to this user or root and has no
-// permissions for group or others. Otherwise the error is ErrPermissions. Content larger than 4 MiB
-// is also an error. Errors from package os, such as fs.ErrNotExist, are passed on.
+// ReadSecretFile reads a PIN or key of at most 4 MiB from a pipe, such as /dev/fd/3, or from a
+// private file. The caller wipes the result. A private file is a regular file that this user or
+// root owns, with no permissions for group or others. Any other file causes ErrPermissions. Errors
+// from package os, such as fs.ErrNotExist, are passed on.
 func ReadSecretFile(path string) (secret.Bytes, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -281,8 +281,8 @@ func ReadSecretFile(path string) (secret.Bytes, error) {
 // ErrDigest means that an identity key was asked to sign something other than a SHA-256 digest.
 var ErrDigest = errors.New("identity keys sign SHA-256 digests only")
 
-// CheckDigest returns ErrDigest unless opts names SHA-256 and digest has 32 bytes. Every
-// implementation calls it before signing, because tokens differ in how they treat other lengths.
+// CheckDigest returns ErrDigest unless opts selects SHA-256 and the digest has 32 bytes. Every seal
+// calls it before signing, because HSMs handle other digest lengths inconsistently.
 func CheckDigest(digest []byte, opts crypto.SignerOpts) error {
 	if opts == nil || opts.HashFunc() != crypto.SHA256 || len(digest) != crypto.SHA256.Size() {
 		return ErrDigest

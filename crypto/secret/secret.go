@@ -21,9 +21,8 @@ const Redacted = "[redacted]"
 // Bytes refers to secret bytes. Copies of a Bytes share the memory, so wiping one wipes all. The
 // zero value is an empty secret.
 //
-// The data is held as a *byte and not as a slice, to keep it out of fmt's output. If a Bytes is an
-// unexported field of another struct, fmt can't call its methods and prints its fields instead. It
-// would print the content of a slice, but prints only the address of a pointer.
+// The data is stored as a *byte, not a slice, so that fmt can print only an address. This matters
+// when a Bytes is an unexported struct field, because fmt then bypasses the Bytes methods.
 type Bytes struct {
 	data *byte
 	n    int

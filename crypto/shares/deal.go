@@ -91,9 +91,9 @@ type Deal struct {
 	Commitments []Commitment // one commitment per share, in index order from 1 to Count
 }
 
-// Split generates a 32-byte secret and n Shamir shares with the indexes 1 to n. Any t shares
-// reconstruct the secret; fewer reveal nothing about it. The caller wipes the secret and the
-// shares.
+// Split generates a 32-byte secret and splits it into n Shamir shares, with the indexes 1 to n. The
+// t argument is the threshold: any t shares reconstruct the secret, and fewer reveal nothing. The
+// caller wipes the secret and the shares.
 //
 // It returns ErrThreshold unless 1 ≤ t ≤ n ≤ MaxCount, and an error if the `set` argument is
 // neither NodeSet nor KeyHolderSet.
@@ -141,8 +141,8 @@ func commit(s Share, salt [16]byte) [32]byte {
 		s.Cluster[:], []byte{byte(s.Set)}, s.Deal[:], []byte{s.Threshold}, []byte{s.Index}, s.value.Reveal()))
 }
 
-// secret derives the 32-byte secret from the scalar that the shares reconstruct (HKDF-SHA256, RFC
-// 5869).
+// The secret method derives the 32-byte secret with HKDF-SHA256 (RFC 5869). Its input is the scalar
+// reconstructed from the shares.
 func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 	ikm, err := scalar.MarshalBinary()
 	if err != nil {
@@ -222,10 +222,9 @@ func (d Deal) interpolate(list []Share) (secret.Bytes, error) {
 	return d.secret(scalar)
 }
 
-// Prove returns a 32-byte proof that a node holds the share s. The proof is an HMAC-SHA256 (RFC
-// 2104), keyed with the share's value. It covers the share's metadata, the nonce, the number of the
-// set of shares, and the node ID. The leader, which generated the shares, checks the proof with
-// VerifyProof before it discards its own copies.
+// Prove returns a 32-byte proof that a node holds the share s, which the leader checks with
+// VerifyProof. The proof is an HMAC-SHA256 (RFC 2104) of the share's metadata and the other
+// arguments, keyed with the share's value. The `number` argument identifies the set of shares.
 func Prove(s Share, nonce []byte, number uint64, node string) []byte {
 	m := hmac.New(sha256.New, s.value.Reveal())
 	b := aad.AppendString(nil, "hizo/share/proof/v1")
@@ -251,8 +250,8 @@ func VerifyProof(s Share, nonce []byte, number uint64, node string, proof []byte
 
 const dealFormat = 1
 
-// MarshalBinary encodes the deal in 28+48×Count bytes. It returns ErrFormat if the set, threshold,
-// count or commitments are invalid. The layout is:
+// MarshalBinary encodes d in 28+48×Count bytes. It returns ErrFormat if the Set, Threshold, Count
+// or Commitments field is invalid. The layout is:
 //
 //	format(1) cluster(16) set(1) id(8) threshold(1) count(1) { salt(16) hash(32) } × count
 func (d Deal) MarshalBinary() ([]byte, error) {

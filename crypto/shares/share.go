@@ -2,16 +2,14 @@
 // sharing).
 //
 // A deal is one set of shares that were generated together. Each deal has a new 32-byte secret,
-// derived by HKDF from a random scalar of ristretto255 (RFC 9496). The Deal type holds the public
-// part of a deal and is replicated. It has a salted hash of each share, so a wrong share is
-// recognized when it is entered. (Hashes are used instead of Feldman commitments, which would
-// reveal the secret to a quantum computer.)
+// derived by HKDF from a random ristretto255 scalar (RFC 9496). The Deal type holds the public
+// metadata, including a salted hash of each share for detecting wrong shares. Feldman commitments
+// are not used, because they would reveal the secret to a quantum computer.
 //
 //	share, 60 bytes:  format(1) cluster(16) set(1) deal(8) threshold(1) index(1) value(32)
 //
-// Package sharetext implements the text form of a share. Package shares itself never writes shares
-// to disk. Before a node stores its share, it encrypts the share with its seal device, using
-// StorageAAD as additional authenticated data.
+// Package sharetext implements the text form of a share. This package never writes shares to disk.
+// A node stores its own share encrypted by its seal device (see StorageAAD).
 package shares
 
 import (
@@ -104,8 +102,8 @@ func (s Share) MarshalJSON() ([]byte, error) { return []byte(`"` + s.String() + 
 func (s Share) Wipe() { s.value.Wipe() }
 
 // MarshalBinary encodes the share, including its secret value, in sharetext.Size bytes. The package
-// comment shows the layout. The caller wipes the result. It returns ErrFormat if the share is
-// incomplete, as the zero Share is.
+// comment shows the layout. The caller wipes the result. An incomplete share, such as the zero
+// value, causes ErrFormat.
 func (s Share) MarshalBinary() ([]byte, error) {
 	if !s.Set.valid() || s.Index == 0 || s.Threshold == 0 || s.value.Len() != valueSize {
 		return nil, ErrFormat

@@ -2,10 +2,9 @@
 // machine's settings. It is in the lowest layer of the import hierarchy, so that the tests of every
 // package can import it.
 //
-// Tests come in two tiers. `make test` runs those that need at most SoftHSM2, PostgreSQL and common
-// command-line tools, except tests whose names end in _Slow. `make test-integration` runs all
-// tests. It sets HIZO_TEST_INTEGRATION, which enables the tests that call Integration and makes
-// Size return full sizes.
+// `make test` runs the tests that need at most SoftHSM2, PostgreSQL and common command-line tools.
+// It skips tests whose names end in _Slow. `make test-integration` runs all tests, with
+// HIZO_TEST_INTEGRATION set (see Integration and Size).
 package testenv
 
 import (
@@ -79,10 +78,10 @@ func Programs(t testing.TB, first string, more ...string) string {
 	return path
 }
 
-// Isolate prevents programs started by tests from inheriting the developer's settings. It unsets
-// the environment variables that configure HTTP proxies and the Hizo, Vault and PostgreSQL clients.
-// It also makes sure that child processes do not ignore SIGHUP or SIGINT, even if this process was
-// started with those signals ignored, for example by nohup.
+// Isolate keeps programs started by tests from inheriting the developer's settings. It unsets the
+// environment variables for HTTP proxies and for the Hizo, Vault, AWS and PostgreSQL clients. It
+// also keeps child processes from inheriting an ignored SIGHUP or SIGINT, as they would under
+// nohup.
 //
 // Isolate changes the whole process. A test binary that runs as a helper process must not call it.
 func Isolate() { isolate() }

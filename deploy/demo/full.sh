@@ -20,7 +20,7 @@ run hizo vault create ml
 show "hizo secret put ml/iris/source password=-      (the value comes by standard input)"
 printf '%s' "$password" | hizo secret put ml/iris/source password=- 2>&1 | indent
 
-step "Dana, a data scientist without a role, is rejected"
+step "Dana, a data scientist without a role, is denied"
 dana=$(random 18)
 show "hizo user create dana --password-stdin"
 printf '%s' "$dana" | hizo user create dana --password-stdin 2>&1 | indent

@@ -66,8 +66,8 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command returns a command that is marked as authorized. It adds an audit record unless the
-// command's Kind has Unaudited set, and a request ID unless the Kind has NoDedup set.
+// Command returns a command that is marked as authorized. The command gets an audit record unless
+// its Kind.Unaudited is set, and a request ID unless its Kind.NoDedup is set.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()

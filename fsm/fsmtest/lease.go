@@ -21,7 +21,8 @@ func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	}})
 }
 
-// NewLease returns a lease as it would be proposed, without the fields that Apply sets.
+// NewLease returns a lease for use in a LeaseCreate command. The fields that Apply sets are left
+// empty.
 func (b *Builder) NewLease(role fsm.LeaseRole, id, principal string) fsm.Lease {
 	return fsm.Lease{
 		ID: LeaseID(id), Vault: role.Vault, Role: role.Name, Revision: role.Revision, Server: role.Server,

@@ -1,6 +1,7 @@
 package fsmtest
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 
@@ -76,7 +77,7 @@ func (r *Random) Entry() fsm.Entry {
 	e := r.entry(commands...)
 	if n := len(commands) - 1; n >= 0 && r.rng.IntN(6) == 0 {
 		if body := fsm.EncodeBody(commands[n].Body); len(body) > 1 {
-			e.Records[n][len(e.Records[n])-len(body)+1] = 0xc1 // 0xc1 is never valid in msgpack
+			e.Records[n][bytes.LastIndex(e.Records[n], body)+1] = 0xc1 // 0xc1 is never valid in msgpack
 		}
 	}
 	if r.rng.IntN(50) == 0 {
@@ -122,18 +123,19 @@ func (r *Random) role() string {
 
 func (r *Random) expires() int64 { return r.Time + int64(r.rng.IntN(3_600_000)) - 60_000 }
 
-// one returns a random command, which sometimes has invalid fields.
+// one returns a single random command. Some of the commands have invalid fields.
 func (r *Random) one() fsm.Command {
 	if len(r.recent) > 0 && r.rng.IntN(10) == 0 {
 		c := r.recent[r.rng.IntN(len(r.recent))] // simulates a retry of a recent command
 		if r.rng.IntN(4) == 0 {
 			c.Fingerprint = []byte("another")
 		}
+		c.Attempt = uint64(r.rng.IntN(3)) // can be lower than an attempt number that was already applied
 		return c
 	}
 	c := r.make()
 	switch r.rng.IntN(20) {
-	case 0: // make the command depend on a version of a user that is probably outdated
+	case 0: // make the command depend on a user object that has probably changed since it was read
 		c.Reads = append(c.Reads, fsm.Read{
 			Object: fsm.ObjUser(r.name("u", 4)), Index: uint64(r.rng.IntN(int(r.Index) + 1)),
 		})
@@ -156,6 +158,9 @@ func (r *Random) make() fsm.Command {
 	who := r.principal()
 	if r.rng.IntN(14) == 0 {
 		return r.pipeline(who)
+	}
+	if r.rng.IntN(20) == 0 {
+		return r.start()
 	}
 	if r.rng.IntN(10) == 0 {
 		return r.federation(who)
@@ -247,7 +252,7 @@ func (r *Random) make() fsm.Command {
 	case 22:
 		body := fsm.RoleRevoke{Role: r.role(), Principal: r.principal()}
 		for _, b := range r.store.Bindings() {
-			// often tries to revoke the role of the last SecurityEngineer
+			// Often try to revoke the role of the last SecurityEngineer.
 			if b.Role == fsm.RoleSecurityEngineer && r.rng.IntN(4) == 0 {
 				body = fsm.RoleRevoke{Role: b.Role, Principal: b.Principal}
 			}

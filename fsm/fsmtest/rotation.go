@@ -2,8 +2,8 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// rotation returns a random secret rotation command, as a user or the leader would send it. Most
-// commands are valid for the current state of the rotation attempt.
+// rotation returns a random secret rotation command. Most of the commands are valid for the
+// rotation's current state.
 func (r *Random) rotation(who string) fsm.Command {
 	all := r.store.Rotations()
 	if len(all) == 0 || r.rng.IntN(12) == 0 {

@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SSOLogin returns a command body that logs in through the store's SSO provider. If the `link`
-// argument is not nil, it is the hash of a one-time link, and the login also binds the SSO subject
-// to the user. The `ticket` argument is used both as the login ticket and as the new token.
+// SSOLogin returns a command body that logs a user in through single sign-on (SSO). The `ticket`
+// string is used as both the single-use login ticket and the new token. If `link` is the hash of a
+// one-time link, the command also binds the provider's subject ID to the user.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
 	body := &fsm.SSOLogin{

@@ -17,7 +17,8 @@ type Source struct {
 	Cluster     [16]byte
 	Index, Term uint64
 	Known       Checksums // checksums that were already computed; may be nil
-	// optional throttle, called before each file read; may block, and an error aborts the stream
+	// Pace, if not nil, is called before each file read. It can block to throttle the stream, or
+	// return an error to abort it.
 	Pace func() error
 	Done func() // called when the stream is closed; may be nil
 }

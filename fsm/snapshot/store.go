@@ -33,7 +33,8 @@ type Options struct {
 	FS     vfs.FS
 	Logger *slog.Logger
 	Keep   int // number of snapshots to retain; 0 means 2
-	// Room returns an error if the disk lacks space for size more bytes. It may be nil.
+	// Room returns an error if the disk cannot hold the given number of additional bytes. Room may
+	// be nil.
 	Room func(size int64) error
 	// Cluster returns the ID of this node's cluster, or false if it has none yet. Snapshots of
 	// other clusters are rejected.
@@ -69,13 +70,12 @@ type Meta struct {
 	Configuration      []byte
 	ConfigurationIndex uint64
 	Number             int
-	// RestoreID is the fsm.Position.RestoreID of the state from which the snapshot was taken. For a
-	// snapshot received from another node, it is the ID that the state will have after restoring
-	// the snapshot.
+	// RestoreID is the value of fsm.Position.RestoreID when the snapshot was taken. For a snapshot
+	// received from another node, it is the value that restoring the snapshot will set.
 	RestoreID uint64
-	// Database names the database from which the snapshot was taken. Snapshots of the same database
-	// share sstables, so their checksums can be reused. It is empty for a snapshot received from
-	// another node.
+	// Database is the name of the database from which the snapshot was taken. It is empty for a
+	// snapshot received from another node. Snapshots of the same database share sstables, whose
+	// checksums can be reused.
 	Database string
 	Manifest Manifest
 }
@@ -242,8 +242,8 @@ func (s *Store) Newest() (index, term uint64) {
 	return 0, 0
 }
 
-// Open implements raft.SnapshotStore. The snapshot is kept until the reader is closed. It returns
-// an error if id is unknown.
+// Open implements raft.SnapshotStore. It returns an error if no snapshot has the given ID. The
+// snapshot is not deleted before the returned reader is closed.
 func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -361,8 +361,8 @@ func (k *Sink) Position() (index, term uint64) { return k.snap.Index, k.snap.Ter
 func (k *Sink) CheckpointDir() string { return k.snaps.fs.PathJoin(k.tmp, filesDir) }
 
 // CommitCheckpoint turns the Pebble checkpoint in CheckpointDir into a stored snapshot, and closes
-// the sink. The restoreID and database arguments are stored in the Meta fields of the same names.
-// It returns the file system's errors.
+// the sink. It stores the last two arguments as Meta.RestoreID and Meta.Database. It returns any
+// file system error.
 func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database string) error {
 	files, err := checksumFiles(k.snaps.fs, k.CheckpointDir(), k.snaps.Checksums(database))
 	if err != nil {

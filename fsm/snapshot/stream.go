@@ -23,8 +23,8 @@ import (
 //	SHA-256 of the preceding fields and the manifest ‖ manifest ‖ the files, in the order of the manifest
 //
 // The header has the index and term under which Raft currently stores the snapshot. The manifest
-// has the index and term at which the snapshot was taken. They differ after a backup is restored
-// into a running cluster, because Raft assigns the backup a new index.
+// has the index and term at which the snapshot was taken. The two positions differ after a backup
+// is restored into a running cluster, because Raft assigns the backup a new index.
 
 const (
 	streamMagic      = "HIZOSNAP"
@@ -143,9 +143,9 @@ func decodeManifest(data []byte) (m Manifest, err error) {
 	return m, m.check()
 }
 
-// Unpack reads the rest of a stream after ReadHeader, and durably writes its files into the new
-// directory dir. It returns ErrDamaged if the data does not match m, and I/O errors. After an
-// error, the caller must remove dir.
+// Unpack reads the rest of a stream after ReadHeader, and durably writes the stream's files into
+// the new directory `dir`. It returns ErrDamaged if the files do not match the manifest, and passes
+// on I/O errors. After an error, the caller must remove the directory.
 func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -170,9 +170,9 @@ func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	return db.SyncDir(fs, dir)
 }
 
-// linkTable avoids copying an sstable when r reads a snapshot from the local disk. In that case it
-// creates a hard link at path and returns true. Sstables are immutable, so the restored database
-// can share them with the snapshot.
+// linkTable tries to hard-link an sstable at the given path instead of copying it, and reports
+// whether it succeeded. This works only if r reads a snapshot from the local disk. Sharing the file
+// is safe, because sstables are immutable.
 func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	if w, ok := r.(raft.ReadCloserWrapper); ok {
 		r = w.WrappedReadCloser()
@@ -253,8 +253,7 @@ func sumFile(fs vfs.FS, path string, sum hash.Hash) ([]byte, error) {
 	return sum.Sum(nil), errors.Join(err, f.Close())
 }
 
-// streamReader reads a stored snapshot as a stream. If a file is too short, it returns an error
-// instead of a shorter stream.
+// streamReader reads a stored snapshot as a stream. A truncated file causes a read error.
 type streamReader struct {
 	fs     vfs.FS
 	dir    string

@@ -72,7 +72,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// retry calls try until it returns nil or the time limit passes, and returns the last error.
+// retry calls the `try` function until it returns nil or the time limit passes. The result is the
+// last call's error.
 func retry(limit time.Duration, try func() error) error {
 	for end := time.Now().Add(limit); ; time.Sleep(25 * time.Millisecond) {
 		if err := try(); err == nil || time.Now().After(end) {

@@ -25,17 +25,16 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*waitTimeout),
 		chromedp.UserDataDir(work+"/chromium"),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
-		// Without this flag, each window starts extra processes to draw its address bar, which
-		// costs more than the page itself.
+		// Disable the features that start extra processes to draw each window's address bar. Those
+		// processes cost more than the tested page itself.
 		chromedp.Flag("disable-features",
 			"Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
 				"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
 		chromedp.Flag("process-per-site", true),
 		chromedp.ModifyCmdFunc(func(cmd *exec.Cmd) {
 			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-			// Drop CAP_SYS_NICE, which lets Chromium raise its own priority when run as root. On a
-			// busy machine, Chromium would otherwise starve the Hizo nodes of CPU time, and the
-			// Raft leader would miss its heartbeats.
+			// Drop CAP_SYS_NICE, so that Chromium cannot raise its own priority when run as root.
+			// On a busy machine, a high-priority Chromium would starve the Hizo nodes of CPU time.
 			if drop := exec.Command("setpriv", "--bounding-set", "-sys_nice", "true"); drop.Run() == nil {
 				cmd.Path, cmd.Args = drop.Path, append(drop.Args[:3], cmd.Args...)
 			}
@@ -265,7 +264,8 @@ func (p *Page) NoScript() { p.CDP("Emulation.setScriptExecutionDisabled", object
 //go:embed locate.js
 var locateJS string
 
-// locate returns a JavaScript expression for the element with this visible name.
+// locate returns a JavaScript expression that finds an element by its visible name. The `kinds`
+// argument is a CSS selector for the element types to search.
 func locate(kinds, name string) string {
 	return fmt.Sprintf("(%s)(%q, %s)", locateJS, kinds, jsString(name))
 }

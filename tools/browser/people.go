@@ -17,7 +17,7 @@ type person struct {
 }
 
 // As opens the home page, logged in as a user who has a passkey and exactly the given roles. Tests
-// that request the same roles share the user and the session, so they must not disable the user.
+// that request the same roles share one user and session, so a test must not disable that user.
 func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	t.Helper()
 	c.mu.Lock()

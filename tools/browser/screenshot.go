@@ -64,8 +64,8 @@ const (
 	axeSHA256  = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
 )
 
-// axeSource downloads axe-core once and returns its JavaScript source. The npm package is not
-// installed, so its code runs only in the browser.
+// axeSource downloads the axe-core npm package once, without installing it, and returns its
+// JavaScript source. The code runs only in the browser.
 var axeSource = sync.OnceValues(func() (string, error) {
 	const dir = "../../build/tools"
 	archive := filepath.Join(dir, "axe-core-"+axeVersion+".tgz")

@@ -2,10 +2,9 @@
 //
 //	collector KIND SETTINGS FILE
 //
-// SETTINGS is the receiver's section of a collector configuration, as JSON. The command appends the
-// body of each log record to FILE as one line, before the receiver responds to the sender. It does
-// not use the collector's service and exporter packages, because they take minutes to compile and
-// the tests need only the receiver.
+// SETTINGS is the receiver's section of a collector configuration, as JSON. Each log record's body
+// is appended to FILE as one line before the sender gets a response. The collector's service and
+// exporter packages are left out, because they take minutes to compile.
 package main
 
 import (
@@ -47,9 +46,8 @@ func main() {
 	check(json.Unmarshal([]byte(os.Args[2]), &settings))
 	config := factory.CreateDefaultConfig()
 	if c, ok := config.(*webhookeventreceiver.Config); ok {
-		// The webhook receiver is built here against a newer version of its HTTP library than it
-		// expects. Because of that mismatch, Unmarshal decodes only the HTTP server settings. Set
-		// the other settings directly.
+		// Set the webhook receiver's own settings directly. Unmarshal decodes only its HTTP server
+		// settings, because the receiver is built against a newer HTTP library than it expects.
 		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
 	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))

@@ -34,8 +34,8 @@ var restricted = map[string][]string{
 	"go.opentelemetry.io": {"api/observe", "cluster/sink"},
 }
 
-// The CLI package (client) must not import the server-only packages (serverOnly), either directly
-// or indirectly.
+// The package named by the `client` constant (the CLI) must not import any package under
+// serverOnly, directly or indirectly.
 const (
 	client     = "cmd/hizo"
 	serverOnly = "github.com/prometheus"
@@ -59,7 +59,7 @@ func linkViolations(imports map[string][]string) (violations []string) {
 	return violations
 }
 
-// within reports whether p is dir or lies below it.
+// within reports whether path p equals `dir` or is below it.
 func within(p, dir string) bool { return p == dir || strings.HasPrefix(p, dir+"/") }
 
 // isTestKit reports whether the package in dir exists only for tests.
@@ -78,8 +78,8 @@ func child(p, dir string) string {
 	return name
 }
 
-// violation returns the reason why a file in dir must not import the given package, or "" if the
-// import is allowed. The test argument says whether the file is a _test.go file.
+// violation returns the reason why a file in `dir` must not import the given package, or "" if the
+// import is allowed. The `test` argument is true for a _test.go file.
 func violation(dir string, test bool, imported string) string {
 	for prefix, allowed := range restricted {
 		if within(imported, prefix) && !(test && within(prefix, module)) &&
@@ -119,9 +119,9 @@ const (
 	maxFiles = 25
 )
 
-// oversized lists the packages that may exceed the size limits. Splitting package fsm would require
-// exporting its write functions, which only Apply may call. Package api/gate stays in one piece so
-// that it can be reviewed as a whole. Do not add to this list.
+// oversized lists the packages that may exceed the size limits. Do not add to this list. Splitting
+// package fsm would require exporting functions that write to the replicated state. Package
+// api/gate is not split so that it can be reviewed as a whole.
 var oversized = []string{"fsm", "api/gate"}
 
 // size is the amount of hand-written source in a package.

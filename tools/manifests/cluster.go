@@ -195,7 +195,8 @@ func probes(c corev1.Container) []string {
 		path  string
 	}{
 		"startup": {c.StartupProbe, "/healthz"},
-		// not /readyz, which fails on sealed nodes and would cause a restart loop
+		// The liveness probe must not use /readyz, which fails on sealed nodes and would cause a
+		// restart loop.
 		"liveness":  {c.LivenessProbe, "/healthz"},
 		"readiness": {c.ReadinessProbe, "/readyz"},
 	} {
@@ -262,10 +263,10 @@ func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 	return bad
 }
 
-// checkPeer checks that a network policy peer may be given access to the port. It returns a
-// description of the problem, or "" if the access is acceptable.
+// checkPeer checks whether a NetworkPolicy may open the port to the given traffic source. It
+// returns a description of the problem, or "" if there is none.
 func checkPeer(from netv1.NetworkPolicyPeer, port int32, node map[string]string) string {
-	own := false // the peer selects the Hizo pods of this namespace
+	own := false // true if the traffic source is the Hizo pods of this namespace
 	if from.PodSelector != nil && from.NamespaceSelector == nil {
 		s, err := metav1.LabelSelectorAsSelector(from.PodSelector)
 		own = err == nil && !s.Empty() && s.Matches(labels.Set(node))

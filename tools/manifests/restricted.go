@@ -8,9 +8,8 @@ import (
 )
 
 // CheckRestricted returns all violations of the "restricted" Pod Security Standard
-// (https://kubernetes.io/docs/concepts/security/pod-security-standards/). It also requires that no
-// service account token is mounted. Except for users' jobs, it requires a read-only root file
-// system too.
+// (https://kubernetes.io/docs/concepts/security/pod-security-standards/). It also reports a pod
+// that automatically mounts a service account token.
 func CheckRestricted(name string, pod corev1.PodSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }

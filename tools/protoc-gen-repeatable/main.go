@@ -1,6 +1,6 @@
-// Command protoc-gen-repeatable is a protoc plugin. It generates a list of the RPC methods that
-// declare an idempotency_level in their .proto file. The list is compiled into each client, because
-// reading the declarations at run time would make the client 250 KB larger.
+// Command protoc-gen-repeatable is a protoc plugin that generates a list of the RPC methods that
+// declare an idempotency_level. Clients use this list instead of reading the .proto declarations at
+// run time, which would add 250 KB to each client.
 package main
 
 import (

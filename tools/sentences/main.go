@@ -60,8 +60,8 @@ func draw(all []sentence, seed uint64, n int) []sentence {
 	return drawn
 }
 
-// collect returns the sentences of all Go files and Markdown pages below root. It skips tests,
-// generated code and test data.
+// collect returns the sentences of all Go files and Markdown pages in the given directory tree. It
+// skips tests, generated code and test data.
 func collect(root string) (all []sentence, err error) {
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		name := entry.Name()

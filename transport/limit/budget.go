@@ -7,13 +7,13 @@ import (
 )
 
 // Budget limits the CPU time that unauthenticated clients can use, with one leaky bucket per client
-// network. The CPU time spent on a client is added to its network's debt, which drains over time. A
-// network cannot start new work while its debt exceeds the burst allowance, called the credit.
-// Networks from which a client has recently authenticated (KnownNetworks) are never charged.
+// network. CPU time spent on a client is added to its network's debt, which drains over time. A
+// network cannot start new work while its debt exceeds the `credit` field. Networks in
+// KnownNetworks, from which a client has recently authenticated, are exempt.
 //
-// All debts drain at the same rate, and these rates add up to 1/80 of a CPU core. Several attackers
-// together thus get no more CPU time than a single attacker, and a network with little traffic is
-// served immediately.
+// Debts drain at a total rate of 1/80 of a CPU core. All networks with a debt share this rate
+// equally, with a guaranteed minimum for each (minShare). A few attackers together therefore get no
+// more CPU time than one attacker.
 type Budget struct {
 	credit time.Duration
 	known  *KnownNetworks
@@ -38,8 +38,8 @@ const (
 )
 
 // NewBudget returns a Budget. The `credit` argument is the CPU time that one IPv4 address or IPv6
-// /64 may use in a burst. An IPv6 /56 or /48 gets twice the credit and twice the rate, so that one
-// /64 cannot lock out the other /64s in that network.
+// /64 may use in a burst. An IPv6 /56 or /48 gets twice the burst and twice the rate, so that a
+// single /64 cannot exhaust the budget of its neighbors.
 func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 	return &Budget{credit: credit, known: known, debts: make(map[Key]debt), settled: time.Now()}
 }
@@ -48,9 +48,9 @@ func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 func (b *Budget) Allows(addr netip.Addr) bool { return b.charge(addr, 0) < b.credit }
 
 // Charge adds CPU time to a client's debt, and reports whether the client's work in progress may
-// continue. New work is rejected once the debt reaches the burst allowance (the credit), but work
-// in progress may continue up to twice that amount. Without this margin, many legitimate clients
-// behind one address could all start to log in, and none would finish.
+// continue. That work may continue until the debt is twice the limit for starting new work. Without
+// this margin, many legitimate clients behind one address could all start to log in, and none would
+// finish.
 func (b *Budget) Charge(addr netip.Addr, cost time.Duration) bool {
 	return b.charge(addr, cost) < 2*b.credit
 }
@@ -74,9 +74,8 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 			d.Duration += cost / 2
 		}
 		d.Duration = min(d.Duration, 3*b.credit) // cap the debt, so that a network is served again soon after an attack
-		// If the table of debts is full, new networks are not charged. The alternative, one shared
-		// entry for all new networks, would let an attacker fill the table and then lock out all
-		// new clients.
+		// If the table of debts is full, new networks are not charged. Charging them to one shared
+		// entry would let an attacker lock out all new clients by filling the table.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {
 			b.debts[k] = d
 		}

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// Client identifies who a limit applies to. It is either a principal, or the networks that contain
-// the client's address, widest first. Each IPv4 address counts as one client. An IPv6 client may
-// own a whole /64, /56 or /48 network, so its usage is counted against all three.
+// Client identifies who a limit applies to. It holds either one principal, or the networks that
+// contain the client's address, widest first. An IPv4 client has one entry, its address. An IPv6
+// client has three, because it may own a whole /48, /56 or /64 network.
 type Client []Key
 
 // Key identifies a principal, or one of the nested networks of a Client.
@@ -64,8 +64,8 @@ func (c Client) narrowest() Key { return c[len(c)-1] }
 // KnownNetworks remembers the networks from which clients have recently authenticated.
 //
 // A network is forgotten one to two weeks after its last authenticated call, or sooner if the set
-// is full. An IPv6 /48 with logins from many of its /64s is stored as one entry. Otherwise the
-// owner of the /48 could log in from so many /64s that all other networks would be evicted.
+// is full. If many IPv6 /64 networks within one /48 log in, the /48 is stored as a single entry.
+// This keeps the owner of a /48 from evicting all other networks.
 type KnownNetworks struct {
 	now func() time.Time
 

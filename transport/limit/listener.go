@@ -33,16 +33,14 @@ func AddrOf(a net.Addr) netip.Addr {
 
 // Listener wraps l so that clients outside KnownNetworks are charged CPU time for their connections
 // and for the bytes that they send. The listener closes a connection that is over budget, and
-// passes its address to the `rejected` callback.
+// passes the client's address to the `rejected` callback.
 func (b *Budget) Listener(l net.Listener, rejected func(netip.Addr)) net.Listener {
 	return &chargingListener{Listener: l, budget: b, rejected: rejected}
 }
 
-// A small random sample of over-budget connections may still send a TLS handshake and one call.
-// This matters just after a node starts, when no network is exempt from the budget yet. Without the
-// sample, an attacker could use up an address's budget, and legitimate clients behind the same
-// address could never authenticate. Serving the sample costs about as much CPU time as rejecting
-// the other connections.
+// One in sampleOneIn over-budget connections may still send sampleBytes bytes, enough for a TLS
+// handshake and one call. This lets a legitimate client log in, and so become exempt from the
+// budget, even if an attacker behind the same address has exhausted the budget.
 const (
 	sampleOneIn = 64
 	sampleBytes = 6 << 10
@@ -114,8 +112,8 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 }
 
 // Hold acquires a slot for a connection, and keeps the slot until the connection is closed. If no
-// slot is available, or if the slot is evicted later, Hold closes the connection and passes its
-// address to the `rejected` callback.
+// slot is available, or another client later evicts the slot, Hold closes the connection and calls
+// `rejected` with the client's address.
 func (p *Slots) Hold(conn net.Conn, rejected func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
 	slot, ok := p.Take(addr, func() {

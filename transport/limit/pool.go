@@ -7,17 +7,17 @@ import (
 )
 
 // Pool shares a fixed capacity fairly among clients. While capacity is free, each client gets what
-// it asks for. When the pool is full, a new request evicts a slot of the client that holds the most
-// capacity, provided that the requesting client holds less.
+// it asks for. When the pool is full, the client that holds the most capacity can lose a slot to a
+// client that holds less.
 //
 // This rule applies at each level of nested IPv6 networks. The owner of a /48 therefore counts as
 // one client, however many addresses it uses.
 type Pool struct {
 	size int
 	each int // maximum capacity that one client may hold
-	// If turnover is set and all clients hold the same number of slots, a new client may evict the
-	// oldest slot. This suits short calls. A legitimate call finishes before its slot becomes the
-	// oldest, so only attackers are evicted.
+	// turnover lets a new client evict the oldest slot when all clients hold the same number of
+	// slots. It is meant for short calls, where only an attacker holds a slot for long enough to be
+	// evicted.
 	turnover bool
 
 	mu    sync.Mutex
@@ -45,8 +45,8 @@ type Slot struct {
 	inPool, inGroup *list.Element
 }
 
-// NewPool returns a Pool with the given total capacity (size) and per-client limit (each). The
-// caller chooses the unit, such as bytes or connections.
+// NewPool returns a Pool. The `size` argument is the total capacity, and `each` is the limit per
+// client. The caller chooses the unit, such as bytes or connections.
 func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 
 // Take acquires a slot of the given size, or returns false. The `end` callback runs if the slot is
@@ -131,9 +131,8 @@ func (p *Slot) remove() {
 	p.group = nil
 }
 
-// victim returns the slot that the given client may evict, or nil. It picks a slot from the
-// subgroup that holds the most capacity. It returns nil if the eviction would leave that subgroup
-// with less capacity than the client.
+// victim returns a slot that the given client may evict, taken from the subgroup that holds the
+// most capacity. It returns nil if that subgroup would then hold less than the client.
 func (g *group) victim(who Client, size int) *Slot {
 	for len(who) > 0 {
 		own, most := g.members[who[0]], g.largest()

@@ -37,8 +37,8 @@ type LimiterConfig struct {
 	Address Rate
 	Pair    Rate // limits the attempts on one account from one address
 	// Account limits the attempts per account. Attempts from KnownNetworks and from other networks
-	// are counted separately. This limit is higher than the Pair limit, so that one address cannot
-	// exhaust it.
+	// are counted separately. The rate is higher than the `Pair` field's, so that one address
+	// cannot use up an account's attempts.
 	Account Rate
 	Total   Rate // limits all attempts together; half of the rate is reserved for KnownNetworks
 	Entries int  // maximum entries in each table of token buckets
@@ -73,10 +73,14 @@ type Verdict struct {
 	OK         bool
 	By         LimitedBy
 	RetryAfter time.Duration
-	// Backoff is how long the client should wait before retrying. It is at least RetryAfter.
-	// Rejected clients that share an address get different values, so that their retries arrive at
-	// the allowed rate. The retry is not guaranteed to be allowed.
+	// Backoff is how long the client should wait before retrying, and is at least RetryAfter.
+	// Clients that share an address get different values, which spreads out their retries. A retry
+	// may still be rejected.
 	Backoff time.Duration
+
+	// the per-network and overall buckets that the attempt took a token from; used by
+	// Limiter.Refund
+	charged []*rate.Limiter
 }
 
 // Flood summarizes attempts that a rate limit rejected. Each Flood is logged as one audit record.
@@ -173,16 +177,21 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Check the per-address bucket first. An attempt that is rejected there takes no token from the
-	// other buckets, so one attacker can't exhaust the overall limit. The account buckets are
-	// charged only while the overall bucket has a token left, so they never drain faster than the
-	// overall rate. The overall bucket is charged last.
+	// Check the per-address bucket first and the overall bucket last. An attempt that exceeds the
+	// per-address limit then takes no other tokens, so one attacker cannot exhaust the overall
+	// limit.
 	source := who.narrowest().String()
-	if v := l.address.take(source, "", ByAddress, source, now); !v.OK {
+	var charged []*rate.Limiter
+	take := func(t *table, network string, by LimitedBy) Verdict {
+		v := t.take(network, "", by, source, now)
+		charged = append(charged, v.charged...)
+		return v
+	}
+	if v := take(&l.address, source, ByAddress); !v.OK {
 		return v
 	}
 	for i := len(who) - 2; i >= 0 && !isKnown; i-- {
-		if v := l.wide.take(who[i].String(), "", ByAddress, source, now); !v.OK {
+		if v := take(&l.wide, who[i].String(), ByAddress); !v.OK {
 			return v
 		}
 	}
@@ -190,14 +199,14 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	// So once the overall bucket is half empty, a much lower per-network rate applies. That saves
 	// the remaining tokens for networks that make few attempts.
 	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
-		if v := l.underPressure.take(who[0].String(), "", ByTotal, source, now); !v.OK {
+		if v := take(&l.underPressure, who[0].String(), ByTotal); !v.OK {
 			return v
 		}
 	}
 	if account != "" && total.bucket.TokensAt(now) >= 1 {
-		// Prevent an attacker who guesses passwords from locking out the account's owner. For a
-		// network outside KnownNetworks, all addresses share one bucket per account. Such networks
-		// also use a different account-wide bucket than KnownNetworks do.
+		// Keep an attacker who guesses passwords from locking out the account's owner. The account
+		// has separate buckets for known networks (those with a recent login) and for all others.
+		// Outside known networks, the limit per account and address applies to the whole network.
 		at, among := who[0].String(), ""
 		if isKnown {
 			at, among = source, "known"
@@ -209,7 +218,18 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 			return v
 		}
 	}
-	return total.take(ByTotal, source, now)
+	v := total.take(ByTotal, source, now)
+	v.charged = append(charged, v.charged...)
+	return v
+}
+
+// Refund returns the tokens that an allowed attempt took from the per-network and overall buckets.
+// Tokens taken from the account's buckets are not returned.
+func (l *Limiter) Refund(v Verdict) {
+	for _, bucket := range v.charged {
+		// adds one token; any excess over the burst size is dropped at the next use
+		bucket.AllowN(l.now(), -1)
+	}
 }
 
 // Drain returns the attempts rejected since the last Drain, in a deterministic order.
@@ -260,12 +280,12 @@ type entry struct {
 
 func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	if e.bucket.AllowN(now, 1) {
-		return Verdict{OK: true}
+		return Verdict{OK: true, charged: []*rate.Limiter{e.bucket}}
 	}
 	e.rejected.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
 	wait := e.timeUntil(1, now)
 	// Spread out retries only for per-address buckets. In a bucket that many addresses share,
-	// attackers could use this to increase every client's backoff.
+	// spreading would let an attacker increase every client's backoff.
 	if by != ByAddress {
 		return Verdict{By: by, RetryAfter: wait, Backoff: wait}
 	}
@@ -277,9 +297,8 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	return Verdict{By: by, RetryAfter: wait, Backoff: backoff}
 }
 
-// maxBackoff caps Verdict.Backoff. To spread out retries, each rejected client is told to wait
-// until after the clients that were rejected before it. Those clients may never retry, so a longer
-// wait could be pointless.
+// maxBackoff caps Verdict.Backoff, which otherwise grows with each rejected client. Many rejected
+// clients never retry, so waiting longer for them would be pointless.
 const maxBackoff = 10 * time.Second
 
 // timeUntil returns how long it takes until the bucket holds n tokens.
@@ -315,7 +334,8 @@ type table struct {
 	capacity int
 	byKey    map[key]*entry
 	entries  []*entry
-	// bucket for new keys while the table is full; also keeps evicted entries' rejection counts
+	// The overflow bucket is shared by all new keys while the table is full. It also keeps the
+	// rejection counts of evicted entries.
 	overflow entry
 }
 

@@ -1,10 +1,10 @@
 // Package federation decides which workload identity a machine may log in as, based on the claims
 // that an identity provider makes about the machine.
 //
-// The replicated state holds the trusted providers (issuers) and the rules that map their claims to
-// workloads (bindings). This package caches both in compiled form. An issuer is recompiled only
-// when its record changes, so its fetched public keys stay cached. A record that has an invalid MAC
-// or does not compile is skipped: it grants no access, and the other records still work.
+// The replicated state holds issuers (trusted identity providers) and bindings (rules that map
+// claims to workloads). This package compiles and caches both. An issuer is recompiled only when
+// its record changes, so that the issuer's public keys stay cached. A record is ignored if it has
+// an invalid MAC or fails to compile.
 package federation
 
 import (
@@ -34,9 +34,8 @@ type Federation struct {
 	bindings compiled[Binding]
 }
 
-// compiled is a cache of all issuers or of all bindings, in compiled form. The index field is the
-// Raft log index at which they last changed. The cache is stale if the store reports a different
-// index.
+// compiled is a cache of compiled issuers or compiled bindings. To detect a stale cache, the
+// `index` field holds the Raft log index at which the cached records last changed.
 type compiled[T any] struct {
 	known  bool
 	index  uint64
@@ -142,8 +141,8 @@ type Trust struct {
 
 // Load returns the stored issuers and bindings in compiled form.
 func (f *Federation) Load(s State) (*Trust, error) {
-	// Read the modification indexes before the records. If a record changes in between, the cache
-	// keeps the older index, and the next call reloads it.
+	// Read the modification indexes before the records. A concurrent change then leaves the cache
+	// with an old index, which makes the next call reload the records.
 	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -234,8 +233,8 @@ func (e *Evidence) issuer(issuers map[string]*Issuer) *Issuer {
 	return find(issuer.OIDC, iss)
 }
 
-// Verify checks the evidence against the issuer's keys and rules. now is in Unix milliseconds. If
-// the evidence is rejected, the error is an *issuer.Rejection.
+// Verify checks a machine's JWT or certificate against the issuer's keys and rules. The `now`
+// argument is in Unix milliseconds. A rejected credential results in an *issuer.Rejection error.
 func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.Assertion, error) {
 	if e.Token == nil {
 		return i.verifier.VerifySVID(e.Chain, time.UnixMilli(now))
@@ -243,10 +242,11 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
-// KeyStatus returns two diagnostics for an issuer. fetchFailure says why the last fetch of its
-// public keys failed. unknownKey is the time, in Unix seconds, at which a token signed with an
-// unknown key last arrived. Each is the zero value if this node has seen no such event since the
-// issuer was last changed.
+// KeyStatus returns this node's diagnostics for an issuer's public keys. Changing the issuer resets
+// both results:
+//   - fetchFailure is the reason why the last key fetch failed, or empty.
+//   - unknownKey is the Unix time in seconds when the node last saw a token signed with an unknown
+//     key, or 0.
 func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -266,9 +266,9 @@ type Proof struct {
 }
 
 // Prove verifies a machine's JWT or certificate, and finds the single workload that the machine may
-// log in as. If a workload name is given, only that workload's bindings are considered. If the
-// evidence is rejected, the error is an *issuer.Rejection. Prove may block while the issuer's keys
-// are fetched.
+// log in as. A non-empty `workload` argument restricts the search to that workload. A rejected
+// credential results in an *issuer.Rejection error. Prove may block while it fetches the issuer's
+// keys.
 func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {
@@ -305,10 +305,8 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 	return out, nil
 }
 
-// BindingStillMatches reports whether a token's claims still satisfy the binding (the login rule)
-// that the token was issued under. It also returns the stored objects that the result depends on.
-// Deleting an issuer or binding needs no such check, because the state machine then revokes the
-// affected tokens.
+// BindingStillMatches reports whether a token's claims still satisfy the binding (login rule) under
+// which the token was issued. It also returns the stored objects on which the result depends.
 func (f *Federation) BindingStillMatches(s State, t *fsm.Token) (bool, []fsm.Read, error) {
 	reads := []fsm.Read{
 		{Object: fsm.ObjIssuer(t.Issuer), Index: s.Store.Index(fsm.ObjIssuer(t.Issuer))},

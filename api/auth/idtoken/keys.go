@@ -3,9 +3,9 @@
 //
 //	unpublished ── Published ──▶ waiting ── Notice ──▶ signing ── the next key signs ──▶ retired ── Notice ──▶ dropped
 //
-// Verifiers read the public keys from static files, which the cluster can't update itself. A
-// rotation therefore advances only after the new key is reported as published, not on a timer. If
-// publishing stops, the cluster keeps signing with the key that verifiers already know.
+// Token verifiers read the public keys from static files, which the cluster cannot update itself. A
+// key rotation therefore waits until the new key is reported as published. Until then, the cluster
+// keeps signing with the old key.
 package idtoken
 
 import (
@@ -25,7 +25,8 @@ import (
 
 // The key rotation schedule.
 const (
-	Notice = 24 * time.Hour      // how long a key is published before it starts signing, and after it stops
+	// how long a key must be published before its first use and after its last use
+	Notice = 24 * time.Hour
 	Period = 30 * 24 * time.Hour // how long a key signs before a new key should be generated
 )
 
@@ -33,10 +34,9 @@ const (
 // are Unix milliseconds.
 type Keys []fsm.IDKey
 
-// NewKey generates a signing key. It uses RSA, because RS256 is the only algorithm that OpenID
-// Connect requires (Discovery 1.0, section 3). The private key is encrypted with the given
-// generation (version) of the cluster's audit key. The audit key is rotated together with the root
-// key.
+// NewKey generates an RSA signing key. (RS256 is the only algorithm that OpenID Connect Discovery
+// 1.0, section 3, requires.) The private key is stored encrypted under the cluster's audit key,
+// whose version is given by the `generation` argument.
 func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 	pair, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

@@ -17,7 +17,8 @@ const (
 	maxName   = 256
 )
 
-// Claims are the claims of an assertion, flattened to strings:
+// Claims holds the claims of a token or certificate, flattened to strings. These examples show JSON
+// input on the left and the result on the right:
 //
 //	"sub": "x"                          sub = x
 //	"kubernetes.io": {"namespace": "m"} kubernetes.io.namespace = m
@@ -37,8 +38,8 @@ type registeredClaims struct {
 	expires, before, iat time.Time // zero if the claim is absent
 }
 
-// parseClaims parses a JSON object strictly. It rejects duplicate names, because JSON parsers
-// disagree about them, and the issuer and the cluster must see the same claims.
+// parseClaims parses a JSON object of claims. It rejects duplicate names, because the issuer's JSON
+// parser might resolve a duplicate differently.
 func parseClaims(payload []byte) (Claims, registeredClaims, error) {
 	r := &claimReader{claims: make(Claims)}
 	if !utf8.Valid(payload) {
@@ -127,7 +128,7 @@ func (r *claimReader) member(name string, depth int) bool {
 	case bool:
 		return !isRegisteredClaim(name) && r.set(name, strconv.FormatBool(t))
 	}
-	return !isRegisteredClaim(name) // the value is JSON null, which a registered claim must not be
+	return !isRegisteredClaim(name) // JSON null is invalid for the standard JWT claims
 }
 
 // isRegisteredClaim reports whether name is one of the standard JWT claims (RFC 7519, section 4.1).

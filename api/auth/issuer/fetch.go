@@ -21,16 +21,19 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// Limits on key fetches, per issuer. Tokens with unknown key IDs cannot cause fetches beyond these
-// limits, so an attacker can't use the cluster to flood an issuer.
+// Limits on key fetches, per issuer. They stop an attacker from flooding an issuer with fetches by
+// sending tokens with unknown key IDs.
 const (
 	fetchTimeout = 5 * time.Second  // total time to fetch the discovery document and the keys
 	minInterval  = 10 * time.Second // minimum time between the starts of two fetches
 	// Keys older than freshFor are refetched in the background. Logins use the cached keys
 	// meanwhile.
-	freshFor     = 15 * time.Minute
-	staleAfter   = 12 * time.Hour // older cached keys are dropped, because the issuer may have revoked them
-	maxWaiting   = 16             // maximum number of logins that wait for one fetch; further logins are rejected
+	freshFor = 15 * time.Minute
+	// cached keys older than this are dropped, because the issuer may have revoked them
+	staleAfter = 12 * time.Hour
+	// maxWaiting limits the number of logins that wait for one key fetch. It must allow for a burst
+	// of logins on a new leader, which has no cached keys yet.
+	maxWaiting   = 1024
 	maxRedirects = 3
 )
 
@@ -46,7 +49,7 @@ type Fetcher struct {
 	wg     sync.WaitGroup
 }
 
-// NewFetcher returns a Fetcher, which the caller must close. The clock argument must return this
+// NewFetcher returns a Fetcher, which the caller must close. The `clock` function must return this
 // node's local time, not the cluster's replicated time.
 func NewFetcher(clock func() time.Time, log *slog.Logger) *Fetcher {
 	f := &Fetcher{log: log, clock: clock}
@@ -104,8 +107,8 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 	return &remote{conf: c, fetcher: f, client: &http.Client{
 		Timeout: fetchTimeout,
 		Transport: &http.Transport{
-			// Do not use an HTTP proxy. A proxy resolves host names itself, so denyLocalAddr could
-			// not check the resulting addresses.
+			// Do not use an HTTP proxy. The proxy would resolve host names and so bypass the
+			// address check in denyLocalAddr.
 			DialContext: dialer.DialContext, TLSClientConfig: conf, ForceAttemptHTTP2: true, DisableKeepAlives: true,
 			TLSHandshakeTimeout: fetchTimeout, ResponseHeaderTimeout: fetchTimeout, MaxResponseHeaderBytes: 16 << 10,
 		},
@@ -259,7 +262,8 @@ func (r *remote) fetch(now time.Time) bool {
 	return started
 }
 
-// reasonOf describes an error without quoting the remote server, whose text must not reach the log.
+// reasonOf describes a fetch error. The description is safe to log, because it contains no text
+// from the remote server.
 func reasonOf(err error) string {
 	for _, known := range []error{errRedirect, errLocal, errResponse} {
 		if errors.Is(err, known) {

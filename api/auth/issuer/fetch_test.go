@@ -155,20 +155,20 @@ func TestWaitingIsBounded(t *testing.T) {
 	p := fetching(t, ci, nil)
 	token := must(issuer.Parse(ci.GitHub(audience, nil)))
 	ctx, cancel := context.WithCancel(t.Context())
-	results := make(chan error, 30)
-	for range 30 {
+	results := make(chan error, 1024+14)
+	for range cap(results) {
 		go func() {
 			_, err := p.Verify(ctx, token, time.Now())
 			results <- err
 		}()
 	}
-	for range 14 { // 16 logins wait; the other 14 fail immediately
+	for range 14 { // 1024 logins wait; the other 14 fail immediately
 		if err := <-results; why(err) != string(issuer.NoKeys) {
 			t.Errorf("%v", err)
 		}
 	}
 	cancel()
-	for range 16 {
+	for range 1024 {
 		if err := <-results; !errors.Is(err, context.Canceled) {
 			t.Errorf("%v", err)
 		}

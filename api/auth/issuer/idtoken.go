@@ -47,8 +47,8 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 	return s.subject, nil
 }
 
-// parseIDClaims is like parseClaims, but parses only the claims that verification needs. It skips
-// all others, regardless of their number and form.
+// parseIDClaims is like parseClaims, but parses only the claims needed to verify an ID token. Other
+// claims are skipped without validation.
 func parseIDClaims(payload []byte) (Claims, registeredClaims, error) {
 	dec := json.NewDecoder(bytes.NewReader(payload))
 	if t, _ := dec.Token(); t != json.Delim('{') || !json.Valid(payload) {

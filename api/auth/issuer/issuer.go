@@ -1,6 +1,6 @@
-// Package issuer verifies workload identities: JWTs of OIDC issuers such as Kubernetes, GitHub and
-// GitLab, and X.509-SVIDs and JWT-SVIDs of SPIFFE trust domains. Provider verifies the ID tokens of
-// users for single sign-on.
+// Package issuer verifies the identities of workloads. It supports JWTs from OIDC issuers (such as
+// Kubernetes, GitHub and GitLab), and SPIFFE X.509-SVIDs and JWT-SVIDs. The Provider type verifies
+// users' ID tokens for single sign-on.
 //
 // A token can't choose how it is verified. The configuration says which algorithms are allowed. The
 // keys come from the issuer's own key set, which is configured or fetched over verified TLS. Keys,
@@ -45,13 +45,13 @@ const (
 	MaxAge       = 366 * 24 * time.Hour
 )
 
-// DefaultMaxAge is the default for the maximum age of a token. It is a little over a day, because a
-// kubelet may keep a token for slightly more than 24 hours before it renews the token.
+// DefaultMaxAge is the default maximum age of a token. It allows for kubelets, which may use a
+// token for slightly more than 24 hours.
 const DefaultMaxAge = 25 * time.Hour
 
-// Algorithms returns the signature algorithms that an issuer may be configured with (RFC 7518,
-// section 3.1, and RFC 8037). It excludes "none". It also excludes the HMAC algorithms, because
-// their verification key can also create signatures.
+// Algorithms returns the signature algorithms that an issuer may use (RFC 7518, section 3.1, and
+// RFC 8037). The list excludes "none" and the HMAC algorithms. With HMAC, anyone who can verify a
+// token can also forge tokens.
 func Algorithms() []string {
 	return []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 }
@@ -91,9 +91,9 @@ type Issuer struct {
 	unknownKey atomic.Int64         // when a token with an unknown key was last rejected, in Unix seconds
 }
 
-// LastUnknownKey returns when this Issuer last rejected a token that was signed with an unknown
-// key, in Unix seconds, or 0 if never. Anyone can send such a token, so it does not prove that the
-// issuer has changed its keys.
+// LastUnknownKey returns when the Issuer last rejected a token signed with an unknown key, in Unix
+// seconds, or 0 if never. Anyone can forge a token with an unknown key, so a recent time does not
+// prove that the issuer changed its keys.
 func (i *Issuer) LastUnknownKey() int64 { return i.unknownKey.Load() }
 
 // keySource finds the keys that may have signed a token. kid is empty if the token names no key.
@@ -171,8 +171,8 @@ func (c *Config) check() error {
 	return nil
 }
 
-// checkURL accepts only https URLs without user information or a fragment. The URL that identifies
-// the issuer must not have a query either, so that there is only one way to write it.
+// checkURL accepts only https URLs without user information or a fragment. If `field` is "url" (the
+// URL that identifies the issuer), a query string is rejected too.
 func checkURL(field, text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "https" || u.Host == "" || len(text) > MaxURL || !printable(text) {

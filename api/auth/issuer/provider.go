@@ -15,8 +15,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Reasons for rejecting a single sign-on login. The general reasons for rejecting a token also
-// apply.
+// Additional rejection reasons that apply only to single sign-on logins.
 const (
 	Unavailable  Why = "the identity provider does not respond"
 	WrongClient  Why = "the identity provider does not accept the client id or secret for this kind of login"
@@ -27,8 +26,8 @@ const (
 	SlowDown     Why = "the identity provider wants to be asked less often"
 )
 
-// ProviderConfig describes an OpenID provider for single sign-on, and the OAuth client that is
-// registered there for the cluster.
+// ProviderConfig describes an OpenID provider for single sign-on, and the OAuth client credentials
+// that the cluster uses with that provider.
 type ProviderConfig struct {
 	URL          string // exact value of the iss claim
 	ClientID     string
@@ -39,8 +38,8 @@ type ProviderConfig struct {
 }
 
 // Provider is an OpenID Connect client that authenticates users. It stores no tokens and never
-// retries a request. It reports the identity provider's errors as a *Rejection, without their
-// original text. It is safe for concurrent use.
+// retries a request. An error from the identity provider is returned as a *Rejection, which omits
+// the provider's error text. Provider is safe for concurrent use.
 type Provider struct {
 	conf     ProviderConfig
 	verifier *Issuer
@@ -165,9 +164,9 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	return d, nil
 }
 
-// PollDevice asks the provider once whether the user has approved the login, and if so returns the
-// user's subject (RFC 8628, section 3.4). If the error's reason is Pending, SlowDown or
-// Unavailable, the caller should poll again later.
+// PollDevice asks the provider once whether the user has approved the login (RFC 8628, section
+// 3.4). On approval, it returns the sub claim of the user's ID token. If the error's reason is
+// Pending, SlowDown or Unavailable, the caller should poll again later.
 func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
 	return p.subject(ctx, url.Values{
 		"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code},

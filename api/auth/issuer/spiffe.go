@@ -77,8 +77,9 @@ func TrustDomain(cert *x509.Certificate) (string, bool) {
 	return id.TrustDomain().IDString(), true
 }
 
-// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The TLS handshake must already
-// have proven possession of the private key. now is cluster time.
+// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The client must already have
+// proven in the TLS handshake that it holds the private key. The `now` argument is the cluster's
+// current time.
 func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertion, error) {
 	if i.bundle == nil {
 		return nil, reject(OtherIssuer)
@@ -86,8 +87,8 @@ func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertio
 	if len(chain) == 0 || len(chain) > maxChain {
 		return nil, reject(Malformed)
 	}
-	// Verify also rejects a certificate from another trust domain, because i.bundle belongs to the
-	// issuer's trust domain only.
+	// i.bundle covers only the issuer's trust domain, so certificates from other trust domains fail
+	// verification.
 	id, _, err := x509svid.Verify(chain, i.bundle, x509svid.WithTime(now))
 	if err != nil {
 		return nil, reject(Chain)

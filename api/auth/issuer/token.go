@@ -116,9 +116,9 @@ func parseHeader(encoded string) (Claims, error) {
 	return nil, reject(Malformed) // the "typ" header marks the token as meant for another purpose
 }
 
-// From returns the two values that may identify the token's issuer: the trust domain, if the sub
-// claim is a SPIFFE ID, and the iss claim. Either may be empty. A JWT-SVID is identified by its
-// trust domain, because its iss claim has no defined meaning (SPIFFE JWT-SVID, section 3).
+// From returns the two values that can identify the token's issuer: the SPIFFE trust domain of the
+// "sub" claim, and the "iss" claim. Either may be empty. For a JWT-SVID, use the trust domain,
+// because SPIFFE does not define "iss" (SPIFFE JWT-SVID, section 3).
 func (t *Token) From() (domain, iss string) {
 	domain, _ = trustDomainOf(t.registeredClaims.subject)
 	return domain, t.registeredClaims.issuer
@@ -152,8 +152,8 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
 		return nil, err
 	}
-	// Every audience in the token must be one that we accept. If the token were also meant for
-	// another service, that service could replay it to log in here.
+	// Reject the token if any of its audiences is not ours. Another service that received the token
+	// could otherwise replay it to log in here.
 	if len(t.registeredClaims.audience) == 0 || slices.ContainsFunc(t.registeredClaims.audience, func(a string) bool {
 		return !slices.Contains(i.conf.Audiences, a)
 	}) {
@@ -232,8 +232,8 @@ func (i *Issuer) checkTimes(s *registeredClaims, now time.Time) error {
 	return nil
 }
 
-// earliestIssueTime returns the token's iat claim minus the leeway. If the token has no iat, its
-// expiry minus the issuer's MaxAge is used in place of iat.
+// earliestIssueTime returns the token's issue time (the "iat" claim) minus Leeway. If the claim is
+// missing, the issue time is taken to be the expiry minus MaxAge.
 func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	at := s.iat
 	if at.IsZero() {
@@ -242,9 +242,9 @@ func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	return at.Add(-Leeway)
 }
 
-// id derives the ID that is used to detect replays of a token. It hashes the jti claim or, if there
-// is none, the signed header and payload. It does not use the signature, because an attacker can
-// turn a valid signature into a different valid one.
+// id returns a hash that identifies a token for replay detection. The hash covers the "jti" claim,
+// or the header and payload if that claim is missing. The signature is excluded, because an
+// attacker can alter a signature and keep it valid.
 func (i *Issuer) id(t *Token) [sha256.Size]byte {
 	what, text := "jti", t.registeredClaims.id
 	if text == "" {

@@ -1,9 +1,9 @@
 // Package passkey verifies WebAuthn credentials (W3C Web Authentication Level 3), and defines the
 // statement that a user signs.
 //
-// The package does not request attestation. A user registers a passkey through a one-time link,
-// which already establishes who owns the passkey. The package also ignores signature counters,
-// because passkeys that sync between devices have none.
+// The package does not request attestation, because the one-time registration link already
+// establishes who owns a passkey. Signature counters are ignored, because synced passkeys do not
+// have them.
 package passkey
 
 import (
@@ -162,9 +162,9 @@ func RequestOptions(origin string, challenge []byte, credentials [][]byte) strin
 	})
 }
 
-// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. It
-// generates a random user handle each time. If the handle were reused, the authenticator would
-// overwrite the user's old passkey before the cluster has stored the new one.
+// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. Each call
+// generates a random user handle. A reused handle would make the authenticator overwrite the user's
+// old passkey before the cluster has stored the new passkey.
 func CreationOptions(origin, user string, challenge []byte, exclude [][]byte) string {
 	var algorithms []object
 	for _, n := range []int{-7, -8, -257} { // ES256, EdDSA, RS256

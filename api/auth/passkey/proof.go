@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Claim is the key under which a Proof is stored in the claims of an audit record.
+// Claim is the name of the audit record claim that holds a Proof.
 const Claim = "passkey"
 
 // Statement is what a user signs with a passkey. Its JSON encoding is stored in audit records, so
@@ -34,10 +34,9 @@ type Statement struct {
 	Time    int64  `json:"time_unix_ms"` // when the cluster issued the challenge
 }
 
-// Challenge returns the 40-byte WebAuthn challenge for the statement: its time (big-endian),
-// followed by the SHA-256 of its JSON. The cluster does not need to store pending challenges. When
-// the client repeats the request with a signature, any leader can rebuild the statement from that
-// request and the time in the challenge.
+// Challenge returns the 40-byte WebAuthn challenge for the statement: s.Time (big-endian), followed
+// by the SHA-256 of the statement's JSON. Because the challenge includes the time, the server can
+// rebuild the statement later without storing it.
 func (s Statement) Challenge() []byte { return challengeOf(s.Time, encode(s)) }
 
 func challengeOf(time int64, statement string) []byte {
@@ -45,8 +44,8 @@ func challengeOf(time int64, statement string) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, uint64(time)), h[:]...)
 }
 
-// Time returns the time in the credential's challenge, in Unix milliseconds, or 0. It is not
-// authenticated until Proof.Verify succeeds.
+// Time returns the timestamp in the credential's challenge, in Unix milliseconds, or 0 if there is
+// none. Do not trust the timestamp until Proof.Verify succeeds.
 func (a Credential) Time() int64 {
 	var client clientData
 	if json.Unmarshal(a.Response.ClientData, &client) != nil || len(client.Challenge) < 8 {
@@ -103,10 +102,9 @@ func (p Proof) verified() (s Statement, err error) {
 	return s, nil
 }
 
-// VerifyRecord verifies the passkey signature in an audit record. It also checks that the signed
-// statement has the same principal, session, request ID and reason as the record. If the record is
-// about revealing a secret, the secret, field and version must match too. VerifyRecord returns the
-// statement and the ID of the passkey.
+// VerifyRecord verifies the passkey signature in an audit record, and returns the signed statement
+// and the passkey's ID. The statement and the record must agree on the principal, session, request
+// ID and reason. For a "reveal" action, they must also agree on the secret, field and version.
 func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	text, ok := r.GetClaims()[Claim]
 	if !ok {

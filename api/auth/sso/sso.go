@@ -1,14 +1,12 @@
 // Package sso implements single sign-on with an OpenID provider: the authorization code flow with
 // PKCE for browsers, and the device flow for the CLI.
 //
-// Anyone can begin a login without authenticating, so the server stores no state and starts no
-// background work for it. Instead, the client holds the login's state as an encrypted ticket. The
-// login can therefore finish even if the leader changes. The cluster contacts the provider only
-// during a client's call, at a limited rate.
+// Anyone can begin a login, so the server stores no login state and does no background work. The
+// client holds the state in an encrypted ticket, which stays valid if the Raft leader changes. The
+// cluster contacts the provider only while it serves a client request, and at a limited rate.
 //
-// The leader tracks in memory when it may next contact the provider for each ticket. A new leader
-// lacks that state, and may send the provider one extra request. The state machine still issues at
-// most one token per ticket.
+// The Raft leader keeps each login's polling schedule in memory only. After a leader change, the
+// provider may therefore receive one extra request. A ticket still yields at most one access token.
 package sso
 
 import (
@@ -68,7 +66,7 @@ type Cluster struct {
 // Person is the user whom the provider has authenticated.
 type Person struct {
 	Subject string
-	Link    []byte // hash of the one-time link that the login began with, or nil
+	Link    []byte // hash of the code in the one-time link that started the login; nil if there was no link
 	Ticket  []byte // hash that identifies this login
 	Expires int64  // when the login's ticket expires, in Unix milliseconds
 }
@@ -83,8 +81,9 @@ func (t *ticket) person(subject string) *Person {
 type Logins struct {
 	requests *limit.Limiter
 
-	mu           sync.Mutex
-	polls, older map[string]*pollState // by ticket ID; when polls is full, it replaces older and starts empty
+	mu sync.Mutex
+	// poll states by ticket ID; when `polls` is full, it replaces `older` and starts empty
+	polls, older map[string]*pollState
 }
 
 // pollState tracks when the identity provider may next be contacted for one login. Logins.mu guards
@@ -103,10 +102,9 @@ func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	}
 }
 
-// acquirePoll checks whether the provider may be contacted now for the login with ticket t. If so,
-// it marks the request as in flight and returns the login's poll state. Otherwise it returns nil
-// and the number of milliseconds to wait. A wait equal to the constant `never` means that the
-// ticket can't be used again.
+// acquirePoll checks whether the identity provider may be polled now for a login. If so, it marks
+// the poll as in flight and returns the poll state. Otherwise it returns nil and the time to wait
+// in milliseconds. A wait of `never` means that the ticket cannot be used again.
 func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

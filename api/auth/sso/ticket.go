@@ -18,8 +18,8 @@ const (
 
 const maxTicket = 8 << 10 // maximum size in bytes
 
-// ticket is the state of a login in progress. The client holds it as ID ‖ "." ‖
-// base64url(AES-GCM(JSON)).
+// ticket is the state of a login in progress. The client holds the ticket as a string: the ID, a
+// dot, and the ticket's JSON, encrypted with AES-GCM and encoded as base64url.
 type ticket struct {
 	ID       string
 	Provider uint64 // version of the provider's settings when the login began
@@ -37,8 +37,9 @@ func (c *Cluster) newTicket(link []byte) *ticket {
 	return &ticket{ID: rand.Text(), Provider: c.Version, Expires: c.Now + Lifetime.Milliseconds(), Link: link}
 }
 
-// cipher derives a separate key for each ticket. AES-GCM is safe for only a limited number of
-// messages per key, and with a shared key an attacker could exceed that number by starting logins.
+// cipher returns an AES-GCM cipher whose key is unique to one ticket. A shared key would be unsafe:
+// by starting many logins, an attacker could exceed the number of messages that AES-GCM allows per
+// key.
 func (c *Cluster) cipher(id string) (*aesgcm.Cipher, error) {
 	key, err := c.Key(id)
 	if err != nil {

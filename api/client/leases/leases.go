@@ -35,13 +35,13 @@ type held struct {
 	username, password secret.Bytes
 }
 
-// Issue obtains one lease for each distinct lease role in refs. The execution argument identifies
+// Issue obtains one lease for each distinct lease role in refs. The `execution` argument identifies
 // the job's run in the audit log. The caller must run Set.Keep to renew the leases, and call
 // Set.Close when done.
 //
-// If one lease can't be obtained, Issue spends up to 10 seconds revoking those that it already has.
-// The returned error names the role. It wraps the RPC error (see client.Client.Invoke) or
-// hybrid.ErrOpen, and any error from the revocation.
+// If a lease cannot be obtained, Issue spends up to 10 seconds revoking the leases obtained so far.
+// The returned error names the failed role, and wraps the RPC error (see client.Client.Invoke) or
+// hybrid.ErrOpen. Revocation errors are included too.
 func Issue(
 	ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference,
 ) (*Set, error) {
@@ -73,24 +73,28 @@ func (s *Set) issue(ctx context.Context, execution string, role name.LeaseRole) 
 	if err != nil {
 		return nil, err
 	}
+	from, err := inject.NewReceiver(key, out.GetResponseKey())
+	if err != nil {
+		return nil, err
+	}
 	h := &held{lease: out.GetLease()}
 	to := inject.LeaseTarget{
 		Cluster: out.GetClusterId(), Principal: h.lease.GetPrincipal(), Vault: role.Vault, Role: role.Role,
 		Lease: h.lease.GetId(),
 	}
 	to.Field = name.LeaseUsername
-	if h.username, err = inject.OpenLease(key, to, out.GetSealedUsername()); err != nil {
+	if h.username, err = inject.OpenLease(from, to, out.GetSealedUsername()); err != nil {
 		return nil, err
 	}
 	to.Field = name.LeasePassword
-	if h.password, err = inject.OpenLease(key, to, out.GetSealedPassword()); err != nil {
+	if h.password, err = inject.OpenLease(from, to, out.GetSealedPassword()); err != nil {
 		return nil, err
 	}
 	return h, nil
 }
 
-// Value returns the user name or password that ref names, or false if the set has no lease for its
-// role. The result shares the set's memory, and Close wipes it.
+// Value returns the user name or password that ref refers to. It returns false if the set has no
+// lease for ref.LeaseRole. The value is not a copy, so Close wipes it.
 func (s *Set) Value(ref name.LeaseReference) (secret.Bytes, bool) {
 	h, ok := s.held[ref.LeaseRole]
 	switch {
@@ -117,8 +121,8 @@ func (s *Set) Leases() []*hizov1.Lease {
 // Keep renews each lease after two thirds of its remaining time, and retries failures with a
 // backoff of 1 s to 1 min. It returns when ctx is done or all leases are lost.
 //
-// Keep calls the lost function once for each lease that can't be renewed, possibly from several
-// goroutines at once. The error that it passes is one of these:
+// Keep calls the `lost` callback once for each lease that can't be renewed, possibly from several
+// goroutines at once. The callback receives one of these errors:
 //   - ErrMaxLifetime, when the lease expires at its maximum lifetime;
 //   - a *client.Error with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired;
 //   - the error of the last attempt to renew the lease before it expired.

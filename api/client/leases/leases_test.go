@@ -44,16 +44,16 @@ func (s *service) Issue(
 	to := inject.LeaseTarget{
 		Cluster: "c", Principal: "workload/train", Vault: req.GetVault(), Role: req.GetRole(), Lease: out.Lease.Id,
 	}
-	var err error
-	to.Field = "username"
-	if out.SealedUsername, err = inject.SealLease(req.GetExecutionKey(), to,
-		secret.New([]byte("user of "+req.GetRole()))); err != nil {
+	sender, err := inject.NewSender(req.GetExecutionKey())
+	if err != nil {
 		return nil, err
 	}
+	out.ResponseKey = sender.EncryptedKey()
+	to.Field = "username"
+	out.SealedUsername = inject.SealLease(sender, to, secret.New([]byte("user of "+req.GetRole())))
 	to.Field = "password"
-	out.SealedPassword, err = inject.SealLease(req.GetExecutionKey(), to,
-		secret.New([]byte("password of "+req.GetRole())))
-	return out, err
+	out.SealedPassword = inject.SealLease(sender, to, secret.New([]byte("password of "+req.GetRole())))
+	return out, nil
 }
 
 func (s *service) Renew(_ context.Context, req *hizov1.RenewLeaseRequest, _ ...grpc.CallOption) (*hizov1.Lease, error) {

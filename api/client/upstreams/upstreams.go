@@ -121,10 +121,9 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	return r, nil
 }
 
-// Await long-polls the cluster for changes to the upstream's settings or credential. It returns the
-// current state as soon as that differs from the given state, or else after two seconds. A nil
-// error means that a quorum has confirmed that the broker still has access. Errors are those of
-// client.Client.Invoke. Use Withdrawn to tell whether an error means that access was revoked.
+// Await long-polls the cluster until the upstream's state differs from `have`, or for at most two
+// seconds. It returns the current state. A nil error confirms that the broker still has access.
+// Errors are those of client.Client.Invoke; use Withdrawn to check whether access was revoked.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{
@@ -143,9 +142,9 @@ func Withdrawn(err error) bool {
 	}, func(reason string) bool { return client.IsReason(err, reason) })
 }
 
-// Connection counts a connection that is about to open. If r.RecordEach is set, it waits until the
-// audit record is committed, and may return the errors of client.Client.Invoke. After an error, the
-// caller must not open the connection.
+// Connection counts a connection that the broker is about to open. If r.RecordEach is set,
+// Connection also waits until an audit record is committed. If that fails, it returns the error
+// from client.Client.Invoke, and the caller must not open the connection.
 func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	n := h.connections.Add(1)
 	if r.RecordEach {

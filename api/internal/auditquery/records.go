@@ -10,9 +10,9 @@ import (
 // SearchBudget is the maximum number of audit records that one request examines.
 const SearchBudget = 50_000
 
-// FindRecords yields the audit records that match the query, newest first. The `since` (inclusive)
-// and `until` (exclusive) arguments are Unix milliseconds, and `before` is an exclusive sequence
-// number. For each of them, 0 means no bound.
+// FindRecords yields the audit records that match the query, newest first. The arguments `since`
+// (inclusive) and `until` (exclusive) bound the time, in Unix milliseconds. The `before` argument
+// is an exclusive upper bound on the sequence number. A bound of 0 is ignored.
 func FindRecords(
 	ctx context.Context, store *fsm.Store, query fsm.AuditQuery, since, until int64, before uint64,
 ) iter.Seq2[fsm.AuditRecord, error] {

@@ -27,8 +27,8 @@ const (
 	HowBackup   = "backup"
 )
 
-// ReleaseKinds maps each action that releases a value to its kind of release. To keep this map
-// complete, TestEveryDecryptionIsAccountedFor fails when new code that decrypts values is added.
+// ReleaseKinds maps each audit action that discloses a secret value to one of the How constants.
+// TestEveryDecryptionIsAccountedFor checks that the map is complete.
 var ReleaseKinds = map[string]string{
 	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen,
 	string(policy.Lease): HowLease,
@@ -36,8 +36,8 @@ var ReleaseKinds = map[string]string{
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
 }
 
-// These audit details mark a record that released no value, even though its action is in
-// ReleaseKinds. They are stored in the audit log, so they must not change.
+// An audit record with one of these detail texts disclosed no secret value, even if its action is
+// in ReleaseKinds. Do not change the texts: existing audit logs contain them.
 const (
 	DetailCompared     = "compared only: no value is shown"
 	DetailNoValues     = "no values"
@@ -47,9 +47,9 @@ const (
 	DetailOpens        = "opens connection "   // followed by the number of the connection
 )
 
-// DetailThrough, followed by the upstream's name, is the start of the audit detail for a credential
-// that was released to a broker (the credential proxy). It is stored in the audit log, so it must
-// not change.
+// DetailThrough starts the detail text of an audit record for a credential that was sent to a
+// credential proxy. The upstream server's name follows. Do not change the text: existing audit logs
+// contain it.
 const DetailThrough = "through the upstream "
 
 // ReleaseActions returns the audit actions for the given kinds of release, or for all kinds if none
@@ -94,9 +94,9 @@ func TrimDetail(detail string) string {
 	return detail
 }
 
-// ReleasedPart returns the field and the id of the value that an audit detail names. It parses the
-// forms "field F …", "variable V sha256:DIGEST", "id-token:AUDIENCE" and "lease ID …". Any other
-// detail means that all fields were released.
+// ReleasedPart parses an audit record's detail text, and returns the field name and ID of the
+// disclosed value. It recognizes "field F …", "variable V sha256:DIGEST", "id-token:AUDIENCE" and
+// "lease ID …". Any other text means that all fields were disclosed.
 func ReleasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
 	if strings.HasPrefix(kind, DetailIDToken) {
@@ -114,9 +114,9 @@ func ReleasedPart(detail string) (field, id string) {
 	return "", ""
 }
 
-// ParseRelease converts an audit record to a Release, ignoring the record's encrypted part. It
-// returns nil if the record shows a user choosing the admin secret for a rotation. That is not a
-// release, because only the leader receives the value, not the user.
+// ParseRelease converts the unencrypted fields of an audit record to a Release. It returns nil for
+// the record of a user who configured a rotation's admin secret, because configuring does not
+// disclose the value.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action],

@@ -45,10 +45,10 @@ func OpenEncrypted(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Op
 		return reject("the value was not encrypted to a key of the pipeline %s/%s: encrypt it for this pipeline (`hizo pipeline key %s/%s`)",
 			p.Vault, p.Name, p.Vault, p.Name)
 	}
-	// The state machine deletes a revocation once the encrypted variable has expired. Read the
-	// revocation before the time, so that a variable whose revocation was just deleted is seen as
-	// expired. Read the KeyMark last, because it keeps the variable expired if cluster time has
-	// been set back.
+	// The order of these reads matters. Revocation records are deleted when their variable expires,
+	// so read the revocation before the time: a revoked variable then appears as either revoked or
+	// expired. Read Store.KeyMark last, because it records expiries that must hold even if cluster
+	// time is set back.
 	digest := encrypted.Digest()
 	revocation := fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, digest[:])
 	a.DependOn(revocation)

@@ -14,14 +14,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file expands references to all fields of a secret (hizo://VAULT/PATH#*) into variables. The
-// field names can't be validated in advance, because they are encrypted with the values and can
-// differ between versions. They are therefore validated on every run, after the secret is
-// decrypted.
+// This file expands references to all fields of a secret (hizo://VAULT/PATH#*) into variables.
+// Field names are encrypted and can differ between versions, so they are validated on every run,
+// after decryption.
 
-// StoredName returns the key under which a pipeline stores a variable. Normally that is the
-// variable's name. For a reference to all fields, it is "*VAULT#PATH" with each '/' replaced by
-// '#', which can't collide with a valid variable name.
+// StoredName returns the key under which a pipeline stores a variable, normally the variable's
+// name. For a wildcard reference (#*), the key is "*VAULT#PATH" with each '/' replaced by '#'. No
+// valid variable name has that form.
 func StoredName(variable, reference string) string {
 	if ref, _ := name.ParseGrant(reference); ref.Field == name.AllFields {
 		return name.AllFields + strings.ReplaceAll(ref.Resource.String(), "/", "#")
@@ -53,10 +52,9 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 	return &FieldExpander{run: run, expanded: map[string]name.Resource{}}
 }
 
-// Expand returns one reference for each field that becomes a variable. If the pipeline already
-// declares a variable with a field's name, that field is skipped. A field with a reserved or
-// invalid name is skipped with a warning, so that someone who can write the secret can neither
-// hijack nor break a run.
+// Expand returns one variable reference for each field of a secret. It skips fields that the
+// pipeline already declares as variables. Fields with reserved or invalid names are skipped with a
+// warning, so that write access to the secret is not enough to hijack or break a run.
 func (e *FieldExpander) Expand(
 	all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse,
 ) (refs []Reference, err error) {

@@ -24,8 +24,8 @@ type Injectable struct {
 	scopes policy.Scopes
 }
 
-// Prepare implements gate.Call.Prepare for a call whose resource is the caller's own identity (see
-// gate.Call.Self).
+// Prepare implements gate.Call.Prepare. It loads the caller's pipeline and the scopes of the
+// caller's policies, which Candidates needs.
 func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	if in.run, err = a.CallerRun(); err != nil {
 		return err
@@ -45,8 +45,9 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	return nil
 }
 
-// Candidates yields each secret that the caller might be allowed to inject, with the name of its
-// vault. It yields them in order, starting after the given VAULT/PATH, and stops when ctx is done.
+// Candidates yields, in order, each secret that the caller might be allowed to inject, with the
+// name of its vault. The `after` argument is a pagination cursor of the form VAULT/PATH. Iteration
+// stops when ctx is done.
 func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after string) iter.Seq2[string, fsm.Secret] {
 	named := map[string][]string{} // secret paths, keyed by vault
 	for _, ref := range SecretReferences(in.run) {

@@ -8,10 +8,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CheckRevealable denies a call that would send secrets to the target server of a rotation or lease
-// role, unless the caller may reveal those secrets. The caller chooses the server and the account,
-// and so could capture anything that is sent there: a password, a new value, or any field
-// configured as the user name.
+// CheckRevealable returns a denial unless the caller may reveal the given secrets. It guards the
+// configuration of rotations and lease roles, which send secrets to a server. Without this check, a
+// caller could capture the secrets by naming a server of their own.
 func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) error {
 	if kind == "generated" { // generated values are not sent to any server
 		return nil

@@ -26,9 +26,9 @@ func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// ReleaseBody returns the cheapest Raft command that releases the values in d. The full
-// fsm.Delivery command also tracks who received a value. That is needed only if a secret has a
-// rotation or the request has a lifetime, so most calls use a simpler command.
+// ReleaseBody returns the cheapest Raft command that releases the given values to a client. The
+// most expensive command, fsm.Delivery, also tracks who received each value. That command is needed
+// only if a secret has a rotation or d.Lifetime is set.
 func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
@@ -45,7 +45,8 @@ func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 type Reference struct {
 	name.Reference
 	Variable string
-	// the reference is inside a composed variable; its value is returned after the requested values
+	// Part is true if the reference occurs inside a template. The response lists the values of such
+	// references last.
 	Part bool
 }
 

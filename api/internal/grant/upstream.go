@@ -19,8 +19,8 @@ func UpstreamResource(u fsm.Upstream) policy.Resource {
 	return policy.Upstream(u.Vault, u.Name).Releasing(u.Secret, u.LeaseRole)
 }
 
-// FindUpstream returns an upstream and whether it exists. The attempt is retried if the upstream
-// changes before it commits.
+// FindUpstream returns an upstream and whether it exists. If the upstream changes before the API
+// call commits, the call is retried.
 func FindUpstream(a *gate.Attempt, n name.Upstream) (fsm.Upstream, bool, error) {
 	object := fsm.ObjUpstream(n.Vault, n.Name)
 	a.DependOn(object)
@@ -118,10 +118,9 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	return err
 }
 
-// RecordRelease makes the audit record name the upstream's secret or lease role instead of the
-// upstream, because auditors search by that name. The `what` argument is the secret's path or the
-// role's name, and is empty if no value is released. The policies are still evaluated for the
-// upstream.
+// RecordRelease makes the audit record name the released secret or lease role instead of the
+// upstream, because auditors search by that name. Authorization is not affected. The `what`
+// argument is the secret's path or the role's name, or empty if nothing is released.
 func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	if what != "" {
 		a.Subjects[0].Name, a.Subjects[0].Detail = u.Name.Vault+"/"+what, auditquery.DetailThrough+u.Name.String()
@@ -130,9 +129,9 @@ func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	}
 }
 
-// CheckUsable returns an error if the upstream does not exist, or if the caller is testing the
-// upstream without permission to reveal its credential. Every gate.Call.Body that uses u calls it
-// first.
+// CheckUsable returns an error if the upstream does not exist. For `hizo upstream check`, it also
+// returns an error unless the caller may reveal the upstream's credential. Call it before using the
+// upstream.
 func (u *UpstreamUse) CheckUsable(a *gate.Attempt) error {
 	if !u.Found {
 		return request.UpstreamNotFound(u.Name)
@@ -188,9 +187,9 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
 }
 
-// SetConsumerSubjects is like Attempt.SetSubjects, for the secrets that a consumer reports using.
-// In addition, it marks a secret as granted if the caller may connect to an upstream that uses the
-// secret. Only the calls that track consumers get this extra permission.
+// SetConsumerSubjects is like Attempt.SetSubjects, for calls in which a client reports which
+// secrets it uses. In these calls only, permission to connect to an upstream also counts as
+// permission for that upstream's secret.
 func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	if err := a.SetSubjects(subjects); err != nil {
 		return err

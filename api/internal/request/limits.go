@@ -26,14 +26,17 @@ type Limits struct {
 
 	Streams   uint32        // maximum number of concurrent calls per connection
 	Handshake time.Duration // timeout of a TLS handshake
-	Tails     int           // maximum number of open streams that tail or export the audit log
+	// New connections wait in queues before their TLS handshake. Turns is the number of connections
+	// that each queue admits at a time. The default is 16 per CPU, and at least 32.
+	Turns int
+	Tails int // maximum number of open streams that tail or export the audit log
 	// maximum number of calls that wait for a leader; further calls are rejected immediately
 	Waits int
 	Wait  time.Duration // how long a call waits for a leader
 
-	// OpenStreams limits the open streams of authenticated clients. WebRequests limits their
-	// concurrent web UI requests. One principal may use a quarter of OpenStreams and half of
-	// WebRequests.
+	// OpenStreams limits the open streams of all authenticated clients. WebRequests limits
+	// concurrent authenticated requests from the web UI. One principal may use a quarter of
+	// OpenStreams and half of WebRequests.
 	OpenStreams, WebRequests int
 	TokenCheck               time.Duration // interval at which the token of a stream is revalidated
 
@@ -46,6 +49,7 @@ type Limits struct {
 	// For each of the next four limits, half of the slots are reserved for recently authenticated
 	// clients.
 	Connections          int // open connections
+	Queued               int // connections that wait for their TLS handshake
 	UnauthenticatedCalls int // concurrent calls without a valid token
 	// concurrent unauthenticated calls that initialize or unseal; limited separately from other
 	// calls
@@ -57,8 +61,9 @@ type Limits struct {
 	UnauthenticatedCallTimeout time.Duration
 	// maximum lifetime of a connection if no client in its network has logged in recently
 	UnauthenticatedConnectionTimeout time.Duration
-	// Credit is the CPU time that requests from one network may use in a burst, if no client in
-	// that network has logged in recently. Password hashing has a separate budget of the same size.
+	// Credit is the CPU time that the requests from one client network may use in a burst. It
+	// applies only to networks without a recent login. Password hashing has a separate budget of
+	// the same size.
 	Credit time.Duration
 	// Incoming limits the total bytes of requests that are being received from authenticated
 	// clients. Responses that clients have not read yet have a separate limit of the same size.
@@ -91,10 +96,11 @@ var defaultLimits = Limits{
 
 	OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
 
-	Watchers: 4096, WatchersEach: 1024,
+	Watchers: 4096, WatchersEach: 2048,
 	SlowWatch: 30 * time.Second, LeaderlessWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
 
 	Connections:          4096,
+	Queued:               24_576,
 	UnauthenticatedCalls: 1024,
 	Ceremonies:           128,
 	Health:               128,
@@ -157,6 +163,7 @@ func (l Limits) WithDefaults() Limits {
 	l.SlowWatch = cmp.Or(l.SlowWatch, d.SlowWatch)
 	l.LeaderlessWatch = cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch)
 	l.Heartbeat = cmp.Or(l.Heartbeat, d.Heartbeat)
+	l.Queued = cmp.Or(l.Queued, d.Queued)
 	l.Connections = cmp.Or(l.Connections, d.Connections)
 	l.UnauthenticatedCalls = cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls)
 	l.Ceremonies = cmp.Or(l.Ceremonies, d.Ceremonies)

@@ -10,10 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// In this file, a list is a sequence of items with their cursors. A client passes an item's cursor
-// as "after" to continue after that item. Cursors are names, not offsets. An item that exists
-// during the whole listing therefore appears exactly once, even if other items are added or
-// removed.
+// Pagination uses cursors: a client passes an item's cursor as the "after" parameter to continue
+// after that item. Cursors are names, not offsets, so adding or removing items never causes other
+// items to be skipped or repeated.
 
 // Page tracks how many items and bytes still fit in one page of a list.
 type Page struct {
@@ -87,8 +86,8 @@ func IterateIndex[T any](after string, read func(after string, limit int) ([]T, 
 // AsIs returns its argument. Pass it to FillPage if the items need no conversion.
 func AsIs[M proto.Message](m M) M { return m }
 
-// TruncateLines keeps as many lines as fit into half of Limits.Message, so that three truncated
-// lists fit in one response. If it drops lines, it appends a line that says how many.
+// TruncateLines keeps as many lines as fit into half of Limits.Message, which is a quarter of the
+// maximum response size. If lines are dropped, it appends the line "and N more".
 func (l *Limits) TruncateLines(lines []string) []string {
 	r := Page{items: l.ListPage, bytes: l.Message / 2}
 	for i, line := range lines {

@@ -11,9 +11,9 @@ func WithWatchStarted(ctx context.Context, started func()) context.Context {
 	return context.WithValue(ctx, watchStartedKey{}, started)
 }
 
-// NotifyWatchStarted tells the HTTP handler of a watch that the caller's permissions and cursor
-// were accepted. The handler can't wait for the first message instead, because a watch that resumes
-// from a cursor sends none at the start. Over gRPC, NotifyWatchStarted does nothing.
+// NotifyWatchStarted tells the HTTP handler that a watch request was accepted. The handler cannot
+// wait for the first message instead, because a resumed watch sends no initial message. Over gRPC,
+// NotifyWatchStarted does nothing.
 func NotifyWatchStarted(ctx context.Context) {
 	if started, ok := ctx.Value(watchStartedKey{}).(func()); ok {
 		started()

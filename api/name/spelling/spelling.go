@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MinLen is the minimum length in bytes of a line or an encoding of a secret value that is masked.
-// Without a minimum, the line "}" of a JSON key file would cause every "}" in the output to be
+// MinLen is the length in bytes below which a line or an encoding of a secret is not masked.
+// Without this minimum, a JSON secret with the line "}" would cause every "}" in the output to be
 // masked.
 const MinLen = 4
 
@@ -30,7 +30,7 @@ func Of(v []byte) [][]byte {
 		bytes.ToUpper([]byte(hex.EncodeToString(v))),
 	}
 	out = append(out, base64Forms(v)...)
-	// escapings that are applied when a value is substituted into a template
+	// Add the escaped forms that the value has when it is substituted into a template.
 	for _, quoting := range []string{"url", "pgpass"} {
 		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
 			out = append(out, quoted)
@@ -64,9 +64,9 @@ func Of(v []byte) [][]byte {
 	return out
 }
 
-// base64Forms returns v in standard and URL-safe base64, with and without padding. It also returns
-// the substrings that v produces when it is encoded as part of a longer text, such as
-// "user:password". There is one such substring for each of the three possible byte alignments.
+// base64Forms returns v in standard and URL-safe base64, with and without padding. If v is part of
+// a longer text, such as "user:password", its encoding depends on its offset modulo 3. The result
+// covers all three offsets.
 func base64Forms(v []byte) [][]byte {
 	var out [][]byte
 	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {

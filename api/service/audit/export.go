@@ -40,8 +40,8 @@ func (c *chunkWriter) flush() error {
 	return c.send(bytes.Clone(c.buf.Bytes()))
 }
 
-// Export streams the audit log in the format of docs/audit-format.md. The encrypted part of each
-// record is not decrypted.
+// Export streams the audit log in the format of docs/audit-format.md. Encrypted fields stay
+// encrypted.
 func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingServer[hizov1.ExportChunk]) error {
 	if err := s.open.TryAcquire(); err != nil {
 		return err
@@ -88,8 +88,8 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	return out.flush()
 }
 
-// prunedError returns the error for an audit record that was pruned. The `next` argument tells the
-// client what to do instead.
+// prunedError returns the error for an audit record that was pruned. The `next` argument is advice
+// for the client, and is appended to the message.
 func prunedError(store *fsm.Store, seq uint64, next string) error {
 	first, since := store.AuditFirst(), ""
 	for rec, err := range store.AuditRecords(first, first+1) {

@@ -35,9 +35,9 @@ var auditSynonyms = map[string][]string{
 // maxTypos is the largest edit distance that still counts as a typo.
 const maxTypos = 2
 
-// unknownName returns the error for an unknown filter value, with spelling suggestions. It quotes
-// the value only if it is a synonym or a misspelling of a known value. Anything else may be a
-// secret that was pasted by mistake.
+// unknownName returns the error for an unknown filter value, with spelling suggestions. The value
+// may be a secret that was pasted by mistake, so the error quotes it only if it is a synonym or a
+// misspelling of a known value.
 func unknownName(filter, word string, known []string) *apierror.Error {
 	meant, typos := auditSynonyms[strings.ToLower(word)], 0
 	if len(meant) == 0 || !slices.Contains(known, meant[0]) {

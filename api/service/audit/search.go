@@ -80,9 +80,12 @@ func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, 
 		q.req.GetBefore())
 }
 
-// fillResultPage converts audit records to rows until the page is full or it has examined
-// SearchBudget records. The row function returns nil to skip a record. The `next` result is the
-// sequence number below which the next page starts, or 0 if this page is the last.
+// fillResultPage converts audit records to rows with the `row` function, which returns nil to skip
+// a record. It stops when the page is full or after SearchBudget records. The next page starts
+// below the sequence number `next`, which is 0 on the last page.
+//
+// A record that covers several actions yields several rows. They always stay on one page, so a page
+// with a single record may exceed the limit.
 func fillResultPage[R proto.Message](
 	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
 ) (rows []R, next uint64, err error) {
@@ -91,9 +94,18 @@ func fillResultPage[R proto.Message](
 		return nil, 0, err
 	}
 	budget, page := auditquery.SearchBudget, l.NewPage(limit)
+	var seq uint64 // sequence number of the current record
+	earlier := 0   // number of rows that came from earlier records
+	full := func() bool { return budget <= 0 || len(rows) >= limit }
 	for rec, err := range records {
 		if err != nil {
 			return nil, 0, err
+		}
+		if rec.Seq != seq {
+			if full() {
+				return rows, seq, nil
+			}
+			seq, earlier = rec.Seq, len(rows)
 		}
 		r, err := row(rec)
 		if err != nil {
@@ -101,20 +113,24 @@ func fillResultPage[R proto.Message](
 		}
 		if r.ProtoReflect().IsValid() {
 			if !page.Add(proto.Size(r)) {
-				return rows, rec.Seq + 1, nil
+				if earlier > 0 {
+					return rows[:earlier], rec.Seq + 1, nil
+				}
+				budget = 0 // end the page after this record
 			}
 			rows = append(rows, r)
 		}
-		if budget--; budget == 0 || len(rows) == limit {
+		// PartNumber 0 is the last item of each record, so the page may end here.
+		if budget--; full() && rec.PartNumber == 0 {
 			return rows, rec.Seq, nil
 		}
 	}
 	return rows, 0, nil
 }
 
-// finish completes a page of results. It rechecks the caller's permissions, and returns the
-// continuation token for the next page. It also returns a gap if pruning may have removed records
-// in the requested time range. The request's Before field must already point to the next page.
+// finish rechecks the caller's permissions, and returns the continuation token for the next page.
+// Before calling it, set the request's Before field to the start of that page. The `gap` result is
+// non-nil if records in the requested time range may have been pruned.
 func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
 	if _, err := q.recheck(); err != nil {
 		return nil, nil, err
@@ -178,7 +194,10 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 		return nil, err
 	}
 	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
-	out.Skipped = new(to - min(to, from+uint64(len(out.Records))))
+	shown := slices.CompactFunc(slices.Clone(out.Records), func(a, b *hizov1.AuditRecord) bool {
+		return a.Sequence == b.Sequence
+	})
+	out.Skipped = new(to - min(to, from+uint64(len(shown))))
 	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
 		if err == nil { // an error only means that the record has just been pruned
 			out.ReachedUnixMs = &rec.Time

@@ -127,8 +127,10 @@ func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServe
 			return err
 		}
 		for _, rec := range batch {
-			if err := stream.Send(s.recordToProto(res, rec)); err != nil {
-				return err
+			for _, one := range rec.Expand() {
+				if err := stream.Send(s.recordToProto(res, one)); err != nil {
+					return err
+				}
 			}
 			next = rec.Seq + 1
 		}
@@ -185,8 +187,8 @@ func (s *Service) prove(
 	return out, nil
 }
 
-// proveInclusion returns an audit record's Merkle tree leaf and its inclusion proof. If the leaf
-// was pruned, it is read from the archive, which is as expensive as an export.
+// proveInclusion returns an audit record's Merkle tree leaf and its inclusion proof. A pruned
+// record is read from the archive, which is expensive.
 func (s *Service) proveInclusion(
 	ctx context.Context, store *fsm.Store, seq, size uint64,
 ) (leaf []byte, path tlog.RecordProof, err error) {

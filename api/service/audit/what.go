@@ -23,7 +23,7 @@ import (
 // longestLogin is the maximum time for which a token can be used after the login that issued it.
 const longestLogin = 24 * time.Hour
 
-// What lists the secret values that a principal received, each at most once per page.
+// What lists the secret values that a principal received. Each value appears at most once per page.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -69,9 +69,9 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			return nil, nil
 		}
 		if tokens != nil {
-			// Skip the record if its token does not have the requested claim. Keep a record that
-			// cannot be decrypted, because its token is unknown.
-			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 {
+			// Skip the record if its caller's token lacks the requested claim. If the record cannot
+			// be decrypted, the token is unknown, so keep the record.
+			if part, err := q.ReadPrivate(rec); err == nil && tokens[loginKey(rec, part.Claims)] == 0 {
 				return nil, nil
 			}
 		}
@@ -104,6 +104,12 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 	return out, nil
 }
 
+// loginKey identifies the login that an audit record belongs to. The key is the "token" claim, or
+// the record's sequence number for a job that started without a token.
+func loginKey(rec fsm.AuditRecord, claims map[string]string) string {
+	return cmp.Or(claims["token"], fmt.Sprint("record ", rec.Seq))
+}
+
 // loginTimeRange narrows the query's time range to the period in which the tokens could have been
 // used, to avoid decrypting records outside that period.
 func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int64) {
@@ -118,8 +124,9 @@ func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int
 	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
 }
 
-// tokensWithClaim returns the login time of each token that has the requested claim, or nil if the
-// request has no claim filter. Claims appear only in login records.
+// tokensWithClaim finds the tokens that have the requested claim. It searches login records,
+// because only they contain claims. The result maps each token's loginKey to its login time. It is
+// nil if the request has no claim filter.
 func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, error) {
 	if req.Claim == "" {
 		return nil, nil
@@ -136,7 +143,7 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 		part, _ := q.ReadPrivate(rec) // treat a record that can't be decrypted as having no claims
 		for key, value := range part.Claims {
 			if claim, ok := strings.CutPrefix(key+"="+value, "claim."); ok && claim == req.Claim {
-				tokens[part.Claims["token"]] = rec.Time
+				tokens[loginKey(rec, part.Claims)] = rec.Time
 			} else if ok && len(others) < maxCandidates {
 				others[claim] = true
 			}
@@ -150,9 +157,9 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 	return tokens, nil
 }
 
-// markRetired updates the values whose state is "unknown", by checking whether a rotation has
-// retired them since the query's start time. It searches the audit log once for all values, because
-// each search has to scan the index of that whole period.
+// markRetired checks the values whose state is "unknown", and updates those that a rotation has
+// retired since the query's start time. Searching the audit log is expensive, so one search covers
+// all values.
 func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
 	for _, v := range values {
@@ -206,7 +213,8 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 	return "unknown", remedy, "replaced or deleted manually: its server or a newer version may still have the value"
 }
 
-// isLease reports whether r released a lease's credential, directly or through an upstream.
+// isLease reports whether r records the release of a lease's credential, either to a client or for
+// a proxied connection to an upstream server.
 func isLease(r *hizov1.Release) bool {
 	return r.How == auditquery.HowLease ||
 		(r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""

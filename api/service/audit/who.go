@@ -80,8 +80,9 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	return out, nil
 }
 
-// storedSince returns the earliest time at which a backup could contain the value, or 0 if that is
-// unknown. Lease credentials are never stored, so no backup contains them.
+// storedSince returns the earliest time at which a backup could contain a value of the given
+// resource, or 0 if that time is unknown. For a lease role, it returns math.MaxInt64, because lease
+// credentials are never stored.
 func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
 	versions := store.Versions(of.Vault, of.Path)
 	if _, ok := store.Pipeline(of.Vault, of.Path); ok && version == 0 {

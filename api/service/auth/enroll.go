@@ -7,6 +7,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/login"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/fsm"
 )
@@ -17,9 +18,9 @@ func (s *Service) Enroll(ctx context.Context, req *hizov1.EnrollRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
-	// The client key is only validated here. It takes effect as part of the request's fingerprint,
-	// by which retries are recognized.
-	if _, err := clientKey(req.GetClientKey()); err != nil {
+	// Only validate the client key. It is used later, as part of the request hash that identifies
+	// retries.
+	if _, err := login.ClientKey(req.GetClientKey()); err != nil {
 		return nil, err
 	}
 	code, err := auth.ParseToken(auth.EnrollmentCode, req.GetCode())

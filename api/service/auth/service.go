@@ -1,12 +1,9 @@
 // Package auth implements AuthService, which issues, renews and revokes access tokens, and enrolls
-// users. Each login method has a file: password, client certificate, secret ID, and JWT or SPIFFE.
-// Browser logins are in the packages passkey and sso.
+// users. The credentials of jobs are checked in api/internal/login. Browser logins are in the
+// packages passkey and sso.
 package auth
 
 import (
-	"crypto/sha256"
-
-	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -42,18 +39,4 @@ func New(c Config) *Service {
 		knownNetworks:  c.KnownNetworks,
 		passwordBudget: c.PasswordBudget,
 	}
-}
-
-// clientKeySize is the length in bytes of a client key. A client sends the same random key with
-// every retry of a login, so that it can retry with a single-use credential.
-const clientKeySize = 32
-
-// clientKey returns the hash of a client key.
-func clientKey(key []byte) ([]byte, error) {
-	if len(key) != clientKeySize {
-		return nil, apierror.Invalid("client_key", "send %d random bytes, the same over all retries of one login",
-			clientKeySize)
-	}
-	sum := sha256.Sum256(key)
-	return sum[:], nil
 }

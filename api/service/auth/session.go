@@ -46,8 +46,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	// Report the stored expiry. If this call is a retry, that is the expiry that the original
-	// request set.
+	// Return the stored expiry, so that a retry gets the same response as the original request.
 	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok {
 		expires = token.Expires
 	}
@@ -59,8 +58,8 @@ func (s *Service) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.
 	res, err := s.gate.Do(ctx, &gate.Call{Prepare: func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
 		// Exempt SecurityEngineers from the stricter rate limit for calls that need no permission,
-		// because Vault clients call WhoAmI before each read. The exemption adds little risk: a
-		// SecurityEngineer can already create audit records at the same rate by reading secrets.
+		// because Vault clients call WhoAmI before each read. That limit protects the audit log,
+		// which a SecurityEngineer could already flood by reading secrets.
 		a.Entitled = slices.Contains(a.Caller.Roles, policy.SecurityEngineer)
 		return nil
 	}})

@@ -27,12 +27,12 @@ const (
 )
 
 // ApproveAccess records a key holder's approval of an enrollment code. The key holder authenticates
-// with a Shamir share, as for Unseal. Once a threshold of key holders has approved the same code, a
-// new SecurityEngineer can enroll with it. The cluster receives only the hash of the code, so
-// someone who observes the approvals cannot enroll.
+// with a Shamir share. Once enough key holders have approved the same code, a new SecurityEngineer
+// can enroll with that code. Approvals contain only the code's hash, so an observer cannot learn
+// the code.
 //
-// A new approval replaces only the same key holder's previous approval, so key holders cannot
-// cancel each other's approvals.
+// Each key holder has one approval at a time. A new approval does not affect those of other key
+// holders.
 func (s *Service) ApproveAccess(
 	ctx context.Context, req *hizov1.ApproveAccessRequest,
 ) (*hizov1.ApproveAccessResponse, error) {
@@ -111,9 +111,9 @@ func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHo
 	return who, err
 }
 
-// addApproval returns the command that stores a new approval along with the earlier approvals that
-// have not expired. If the approvals then reach the threshold, the command also lists the key
-// holders who approved.
+// addApproval returns the Raft command that stores a new approval together with all unexpired
+// earlier approvals. If the threshold is now reached, the command also lists the key holders who
+// approved.
 func addApproval(
 	attempt *gate.Attempt, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse,
 ) (*fsm.AccessApprove, error) {

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Attest asks a member to prove that its keys are held in a TPM. The audit record identifies the
-// key, the TPM and the TPM vendor's certificate. The vendor is recorded because the caller, not the
-// cluster, chooses which vendors to trust.
+// Attest asks a member to prove that its keys are held in a TPM. The caller chooses which TPM
+// vendors to trust, so the audit record names the vendor's certificate as well as the key and the
+// TPM.
 func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov1.AttestResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err

@@ -17,9 +17,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// createFirstLink stores a one-time link for the first SecurityEngineer, and returns its code. On
-// failure it returns "" instead of an error, because Init must still return the key holders'
-// shares.
+// createFirstLink stores a one-time link for the first SecurityEngineer, and returns the link's
+// code. On failure it returns "", because Init must not fail before it has returned the key
+// holders' shares.
 func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
@@ -41,9 +41,8 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 	return code.Reveal()
 }
 
-// approveLink records a key holder's approval of a one-time link for a user. The approval is valid
-// only for that user. It fails if another enabled SecurityEngineer exists, because that
-// SecurityEngineer could create the link without key holders.
+// approveLink records a key holder's approval of a one-time link for a specific user. This is a
+// last resort, so it fails if another enabled SecurityEngineer could create the link instead.
 func approveLink(
 	a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse,
 ) (fsm.Body, []fsm.Audit, error) {

@@ -122,8 +122,7 @@ func (s *Service) CreateJoinToken(
 }
 
 // Approve allows a member to hold a share of the root key. The request must include the member's
-// key fingerprint, so that it cannot approve a different node that has since joined under the same
-// name.
+// key fingerprint, in case a different node has joined under the same name.
 func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -255,8 +254,7 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 }
 
 // checkQuorumWithout returns an error if the cluster would lose quorum without the given member's
-// vote. It makes the call depend on all voters, so that the check is repeated if another voter is
-// removed concurrently.
+// vote. If another voter is removed concurrently, the API call is retried and the check runs again.
 func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
 	for _, voter := range s.node.Membership().VoterReadSet() {
 		a.DependOn(voter)

@@ -199,8 +199,8 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	if !gate.HasToken(ctx) {
 		return out, nil
 	}
-	// The leader authorizes and audits the call. A follower only checks the token against its local
-	// state, which is enough because the response describes only that follower.
+	// On the leader, authorize and audit the call. On a follower, a local check of the token is
+	// enough, because the response describes only this node.
 	if st.IsLeader && !st.Sealed {
 		if _, err := s.gate.Do(ctx, &gate.Call{
 			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
@@ -336,7 +336,7 @@ func (s *Service) TransferLeader(
 	return s.currentLeader(), nil
 }
 
-// CorrectTime sets cluster time back to the voters' clocks after it has run ahead of them. Tokens
+// CorrectTime sets cluster time back to match the voters' clocks, if it is ahead of them. Tokens
 // that have already expired stay expired.
 func (s *Service) CorrectTime(
 	ctx context.Context, req *hizov1.CorrectTimeRequest,

@@ -96,8 +96,8 @@ func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentit
 	}
 	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxListItems+1) {
 		detail := []string{"by " + t.Method}
-		// show claims only for tokens from an identity provider; in other tokens they are
-		// credential hashes
+		// Show claims only for tokens from an identity provider. The claims of other tokens hold
+		// credential hashes.
 		if t.Issuer != "" {
 			detail = append(detail, "issuer "+t.Issuer)
 			for _, c := range t.Claims {

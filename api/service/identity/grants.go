@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Kinds of grants. A grant is a credential or a permission that a user created. Its name starts
-// with its kind.
+// Kinds of grants. A grant is a credential or a permission that a user created. A grant's name
+// starts with one of these kinds, as in "password/alice".
 const (
 	grantSecretID    = "secret-id"
 	grantCertificate = "certificate"
@@ -34,10 +34,9 @@ const (
 	grantPolicy      = "policy"
 )
 
-// ListGrants lists the credentials and permissions that a user created and that are still valid. It
-// is meant for offboarding: the user may have kept copies of those credentials, or left a backdoor
-// in a binding, issuer or policy. One-time links are not listed, because they become invalid when
-// their creator is disabled.
+// ListGrants lists the still valid credentials and permissions that a user created. It helps with
+// offboarding, because the user may have kept those credentials or left a backdoor in a binding,
+// issuer or policy. One-time links are omitted, because disabling the user invalidates them.
 func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {
@@ -70,8 +69,7 @@ type grants struct {
 	found  []*hizov1.Grant
 }
 
-// add collects g if its creator, given by the `by` argument, is the user whose grants are being
-// listed.
+// add collects g if the `by` argument, which names g's creator, equals l.person.
 func (l *grants) add(by string, g *hizov1.Grant) {
 	if by == l.person {
 		l.found = append(l.found, g)
@@ -133,8 +131,8 @@ func (l *grants) addPasswords() {
 	}
 }
 
-// addAccounts adds the single sign-on accounts that were bound through one of the user's one-time
-// links. The user knew the link, and so could have bound an account that they control.
+// addAccounts adds the single sign-on accounts that were bound with one-time links created by the
+// user. The user could have used such a link to bind their own account to someone else's identity.
 func (l *grants) addAccounts() {
 	for user, a := range l.store.SSOAccountsAfter("") {
 		if object := fsm.ObjUser(user); object != l.person {
@@ -146,8 +144,8 @@ func (l *grants) addAccounts() {
 	}
 }
 
-// addPasskeys adds the passkeys that were enrolled through one of the user's one-time links. The
-// user could have logged in as the link's recipient and enrolled a passkey that they control.
+// addPasskeys adds the passkeys that were enrolled with one-time links created by the user. The
+// user could have used such a link to enroll their own passkey for someone else's identity.
 func (l *grants) addPasskeys() {
 	for _, u := range l.store.Users() {
 		have, _ := l.store.Passkeys(u.Name)
@@ -231,8 +229,8 @@ func (s *Service) RevokeGrant(
 		return nil, err
 	}
 	none := apierror.NotFound("user/%s has made no %q that is still in force", maker.Name, req.GetGrant())
-	// The rule function returns the given command, which deletes a binding, issuer or policy. It
-	// fails if another user has since replaced that object.
+	// rule returns `body`, a command that deletes a binding, issuer or policy. It fails if the
+	// object's current creator, which `by` returns, is not the requested user.
 	rule := func(attempt *gate.Attempt, object string, by func() string, body fsm.Body) (fsm.Body, error) {
 		attempt.DependOn(object)
 		if by() != maker.String() {

@@ -196,10 +196,9 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	return body, err
 }
 
-// SetPassword changes a user's password. An empty password disables password login. The user's
-// other tokens are revoked, because an attacker may have obtained them with the old password. Users
-// who change their own password must give the current one, so that an attacker cannot change it
-// from an unattended session.
+// SetPassword changes a user's password and revokes the user's tokens. An empty password disables
+// password login. Users who change their own password must also give the current password, and keep
+// the token of this call.
 func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -264,8 +263,8 @@ func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.Use
 		return nil // the original request already changed the password, and the retry just returns its result
 	}
 	if len(u.Password) == 0 {
-		// The user has no current password to verify. Allow SecurityEngineers to set their own
-		// first password, since they could do so through another account anyway.
+		// The user has no password yet, so there is nothing to verify. Only SecurityEngineers may
+		// set their own first password, because they could do so through another account anyway.
 		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 			return nil
 		}
@@ -279,7 +278,7 @@ func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.Use
 		return err
 	}
 	// rate-limit like a login, so that a stolen token cannot be used to guess the password
-	if err := a.LimitLoginAttempt(c.user); err != nil {
+	if err := a.LimitPasswordCheck(c.user); err != nil {
 		return err
 	}
 	ok, err := c.Hasher.VerifyForChange(ctx, hash, c.given)
@@ -399,9 +398,9 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	return identityToProto(res.Store, p), nil
 }
 
-// CreateSecretID creates a secret ID, a login credential for a workload that is single-use by
-// default. Only its hash is stored. It is derived from the request ID and the keyring's MAC key, so
-// a retry returns the same secret ID, even from another leader.
+// CreateSecretID creates a secret ID, a workload's login credential that is single-use by default.
+// Only its hash is stored. The secret ID is derived from the request ID with a secret key, so a
+// retry returns the same secret ID, even on another leader.
 func (s *Service) CreateSecretID(
 	ctx context.Context, req *hizov1.CreateSecretIDRequest,
 ) (*hizov1.CreateSecretIDResponse, error) {
@@ -525,9 +524,9 @@ func (s *Service) RevokeTokens(
 	return &hizov1.RevokeTokensResponse{}, nil
 }
 
-// objectIfExists returns a gate.Call.Prepare function that sets call.Object, the name shown in
-// NOT_FOUND and EXISTS errors. If the principal does not exist, the function leaves call.Object
-// empty, so the errors name the principal instead.
+// objectIfExists returns a gate.Call.Prepare function that sets the name shown in NOT_FOUND and
+// EXISTS errors. That name is the `object` argument if the principal p exists, and the principal's
+// name otherwise.
 func objectIfExists(call *gate.Call, p name.Principal, object string) func(*gate.Attempt) error {
 	return func(a *gate.Attempt) error {
 		call.Object = ""

@@ -136,9 +136,9 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 	})
 }
 
-// PublishIDKeys records which public keys were published, which advances the key rotation. The call
-// needs its own permission, because a false report would activate a signing key that verifiers do
-// not know.
+// PublishIDKeys records which public keys were published, so that key rotation can proceed. The
+// call needs its own permission, because a false report would activate a signing key that verifiers
+// do not know.
 func (s *Service) PublishIDKeys(ctx context.Context, req *hizov1.PublishIDKeysRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Mutation: req, Prepare: func(a *gate.Attempt) error {
 		a.DependOn(fsm.ObjIDProvider)

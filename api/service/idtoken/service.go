@@ -98,9 +98,8 @@ func (s *Service) SetIDAudience(
 	return &hizov1.SetIDAudienceResponse{}, err
 }
 
-// IssueIDToken signs an ID token after its audit record has committed. It requires the "open"
-// permission on the pipeline, as decrypting the pipeline's encrypted variables does. Like those
-// variables, the token belongs to the pipeline itself and not to a secret.
+// IssueIDToken signs an ID token, after the call's audit record has been committed. It requires the
+// pipeline's "open" permission, which also allows decrypting the pipeline's encrypted variables.
 func (s *Service) IssueIDToken(
 	ctx context.Context, req *hizov1.IssueIDTokenRequest,
 ) (*hizov1.IssueIDTokenResponse, error) {

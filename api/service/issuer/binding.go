@@ -141,16 +141,18 @@ func isClaimText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// multiTenantIssuers lists public issuers that sign tokens for all their customers. For each
-// issuer, it maps the claims that identify the tenant to a regular expression. A binding must
-// require a value for one of these claims, and that value must match the expression. The
-// expressions demand a complete owner name, because an attacker could register a name that matches
-// a pattern such as "org*".
+// multiTenantIssuers lists public issuers that sign tokens for all their customers. Each issuer has
+// a set of claims that identify the tenant, with a regular expression per claim. A binding must
+// restrict one of these claims to a value that matches the expression. A partial name such as
+// "org*" does not match, because an attacker could register "org-evil".
 //
-// GitHub's job_workflow_ref claim does not identify the tenant, because anyone can call a public
-// reusable workflow. The sub claim can be customized to hold that same workflow reference, so it
-// counts only if it names the repository or its owner. Google's email claim counts only as a
-// complete address, because anyone can get an address in many domains.
+// Three claims need special care:
+//   - GitHub's job_workflow_ref does not identify the tenant, because anyone can call a public
+//     reusable workflow.
+//   - GitHub's sub is accepted only if it names the repository or its owner, because it can be
+//     customized to hold just the job_workflow_ref.
+//   - Google's email is accepted only as a complete address, because many domains give addresses to
+//     anyone.
 var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner,
@@ -173,8 +175,8 @@ var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 // "org/model" and "org/*", but not "org*".
 var wholeOwner = regexp.MustCompile(`^[^/*]+[/\n]`)
 
-// checkTenant rejects a binding to a multi-tenant issuer that does not restrict the tenant. The
-// condition ref == "refs/heads/main", for example, holds for anyone's repository.
+// checkTenant rejects a binding that would accept any tenant of a multi-tenant issuer. For example,
+// the condition ref == "refs/heads/main" holds for anyone's repository.
 func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 	own, ok := multiTenantIssuers[strings.TrimSuffix(url, "/")]
 	if !ok {
@@ -203,10 +205,9 @@ func checkStoredTenant(url string, b fsm.ClaimBinding) error {
 	return checkTenant(url, b.Match, c)
 }
 
-// checkBindings is called when an issuer's URL changes. It rejects the new URL if it is a
-// multi-tenant issuer whose other tenants could satisfy one of the existing bindings. A newly
-// created issuer is checked too, because bindings remain after an issuer of the same name is
-// deleted.
+// checkBindings runs when an issuer is created or its URL changes. If the URL belongs to a
+// multi-tenant provider, every existing binding of the issuer must restrict the tenant. Even a new
+// issuer may have bindings, left over from a deleted issuer of the same name.
 func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	a.DependOn(fsm.ObjIssuer(next.Name))
 	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL {

@@ -41,9 +41,9 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, federation: c.Federation}
 }
 
-// defaultAudience returns the token audience for issuers that configure none. It is derived from
-// the cluster ID. Clients can compute it too, because the cluster's CA certificate has that ID as
-// its subject's serial number.
+// defaultAudience derives a token audience from the cluster ID, for issuers that configure none.
+// Clients can compute the same audience, because the CA certificate's subject contains the cluster
+// ID.
 func defaultAudience(id [16]byte) string { return hizov1.AudiencePrefix + hex.EncodeToString(id[:]) }
 
 // PutIssuer creates or updates an issuer.
@@ -108,7 +108,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	return issuerToProto(stored), nil
 }
 
-// issuerDetail returns the audit detail for an issuer: its provider and its keys.
+// issuerDetail describes an issuer for the audit log: its kind, its URL and the source of its keys.
 func issuerDetail(i *fsm.Issuer) string {
 	keys := "by discovery"
 	switch {

@@ -219,15 +219,16 @@ func rotationToProto(k fsm.KeyRotation) *hizov1.KeyRotation {
 	return out
 }
 
-// ListKeyRotations lists scheduled, running and finished key rotations, and how many data keys of
-// each vault are still wrapped by an old key.
+// ListKeyRotations lists scheduled, running and finished key rotations. It also reports, for each
+// vault, how many data keys are still encrypted with an old vault key.
 func (s *Service) ListKeyRotations(
 	ctx context.Context, req *hizov1.ListKeyRotationsRequest,
 ) (*hizov1.ListKeyRotationsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{onKeys(policy.KeysList, "")},
 	}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
-		// the key rotations followed by the vaults, so that both are paginated as one list
+		// `all` holds the key rotations and then the vaults, so that both are paginated as one
+		// list.
 		var all []proto.Message
 		for _, k := range res.Store.KeyRotations() {
 			all = append(all, rotationToProto(k))
@@ -244,7 +245,7 @@ func (s *Service) ListKeyRotations(
 				vaults[vault] = v
 				all = append(all, v)
 			}
-			// keys are listed oldest first, so this key supersedes those counted so far
+			// A newer generation makes the data keys counted so far stale.
 			if k.Generation > v.KeyGeneration {
 				v.StaleDataKeys += v.DataKeys
 				if v.KeyGeneration != 0 {

@@ -16,8 +16,8 @@ import (
 
 // leaseSelection selects the leases to list or revoke.
 type leaseSelection struct {
-	// arguments for fsm.Store.Leases: what to filter by, and the value to match; empty for all
-	// leases
+	// These are the arguments for fsm.Store.Leases. `of` is the kind of filter, and `name` is the
+	// value to match. Both are empty to select all leases.
 	of, name string
 	subject  gate.Subject
 }
@@ -98,9 +98,9 @@ func (s *Service) list(
 		})
 }
 
-// onLease sets what the call must be authorized for: the given action on the lease's owner. If the
-// lease does not exist, the caller is treated as the owner, so that the error is NOT_FOUND instead
-// of PERMISSION_DENIED.
+// onLease sets the call's authorization subject: the given action on the lease's owner. If the
+// lease does not exist, the caller counts as the owner, and so gets NOT_FOUND instead of
+// PERMISSION_DENIED.
 func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	t, of := gate.OnSystem(action), ""
 	if l, ok := a.Store.Lease(id); ok {
@@ -110,8 +110,8 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 		}
 		t, of = gate.OnIdentity(action, p), " of "+l.Vault+"/"+l.Role
 		a.Entitled = p == a.Caller.Principal
-		// The lease does not exist. SecurityEngineers need not be treated as its owner, because
-		// they are authorized for all leases.
+		// The lease does not exist, so treat the caller as its owner. A SecurityEngineer is already
+		// authorized for all leases.
 	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 		t = gate.OnIdentity(action, a.Caller.Principal)
 	}

@@ -32,7 +32,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }
 	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
-		// Pass the claim as Reason, which is stored in the encrypted part of the audit record.
+		// Put the claim in Reason, because the audit log stores that field encrypted.
 		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes)
 	case own && !one && !many:
 		c.Self, c.Detail, c.Body = policy.LeaseRevoke, "leases of the login", revokeOwnLeases

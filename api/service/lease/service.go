@@ -42,10 +42,11 @@ type Config struct {
 // Service implements hizov1.LeaseServiceServer.
 type Service struct {
 	hizov1.UnimplementedLeaseServiceServer
-	gate   *gate.Gate
-	limits *request.Limits
-	log    *slog.Logger
-	engine *lease.Engine // nil if this node is not configured to issue leases
+	issuing issueQueue
+	gate    *gate.Gate
+	limits  *request.Limits
+	log     *slog.Logger
+	engine  *lease.Engine // nil if this node is not configured to issue leases
 	// admin returns a lease role's admin credential. Each call writes an audit record, with the
 	// `why` argument as its detail.
 	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
@@ -54,10 +55,11 @@ type Service struct {
 // New returns the service.
 func New(c Config) *Service {
 	return &Service{
-		gate:   c.Gate,
-		limits: c.Limits,
-		log:    c.Logger,
-		engine: c.Engine,
+		issuing: issueQueue{roles: map[string]*roleQueue{}},
+		gate:    c.Gate,
+		limits:  c.Limits,
+		log:     c.Logger,
+		engine:  c.Engine,
 		admin: func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error) {
 			return c.Engine.ReleaseAdmin(ctx, c.Leader, role, why)
 		},
@@ -117,6 +119,11 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 			return nil, err
 		}
 	}
+	leave, err := s.issuing.enter(ctx, t.Name)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	m := &pendingLease{}
 	defer func() { m.wipe() }()
 	if _, err := s.gate.Do(ctx, &gate.Call{
@@ -154,9 +161,8 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	return s.release(res, req, m)
 }
 
-// retryIfRevoked converts err to a retryable error if the lease was revoked while its database user
-// was being created. It does the same if a jump in cluster time expired the lease. The client's
-// retry is then authorized from scratch.
+// retryIfRevoked converts err to a retryable error if the lease was revoked or expired while its
+// database user was being created.
 func retryIfRevoked(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok &&
 		(e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
@@ -170,8 +176,8 @@ func retryIfRevoked(err error) error {
 type leaseRequest struct {
 	*Service
 	subject gate.Subject
-	// If upstream is set, the caller needs permission to use that upstream, and the subject field
-	// is ignored.
+	// upstream is set if the credential proxy requests the lease for an upstream server. The caller
+	// then needs permission to use that upstream, and the `subject` field is ignored.
 	upstream *grant.UpstreamUse
 	pipeline string // the caller's pipeline as VAULT/NAME, or ""
 }
@@ -186,8 +192,7 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 		return err
 	}
 	w.pipeline = a.PipelineName()
-	// A workload's leases are tied to the workload's own pipeline, even if the call names another
-	// pipeline. DependOn is not needed here, because SetSubjects has already called it for that
+	// Tie the lease to the pipeline that the workload runs, even if the request names a different
 	// pipeline.
 	if p, runs := a.Store.PipelineOf(a.Caller.Name); runs {
 		w.pipeline = p.Vault + "/" + p.Name
@@ -252,9 +257,13 @@ func (s *Service) release(
 	if !ok {
 		l = m.lease
 	}
+	sender, err := inject.NewSender(req.GetExecutionKey())
+	if err != nil {
+		return nil, err
+	}
 	out := &hizov1.IssueLeaseResponse{
 		Lease: leaseToProto(l), ClusterId: inject.ClusterText(res.Cluster.ID), AuditSequence: res.Audit,
-		RenewableUnix: renewableUntil(res, l) / 1000,
+		RenewableUnix: renewableUntil(res, l) / 1000, ResponseKey: sender.EncryptedKey(),
 	}
 	for field, half := range map[string]struct {
 		value secret.Bytes
@@ -263,14 +272,10 @@ func (s *Service) release(
 		name.LeaseUsername: {secret.Copy([]byte(l.Username)), &out.SealedUsername},
 		name.LeasePassword: {m.password, &out.SealedPassword},
 	} {
-		var err error
-		*half.to, err = inject.SealLease(req.GetExecutionKey(), inject.LeaseTarget{
+		*half.to = inject.SealLease(sender, inject.LeaseTarget{
 			Cluster: out.ClusterId, Principal: l.Principal, Vault: l.Vault, Role: l.Role,
 			Lease: out.Lease.Id, Field: field,
 		}, half.value)
-		if err != nil {
-			return nil, err
-		}
 	}
 	return out, nil
 }
@@ -288,11 +293,9 @@ func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 	return until
 }
 
-// abandon revokes a lease whose credential will not be returned to the client, instead of waiting
-// for the lease to expire. If the revocation cannot be committed, for example after a loss of
-// leadership, this node drops the database user itself. It cannot leave that to the new leader: if
-// this node was paused for a long time, the new leader may already have deleted the lease. Until it
-// is dropped, the database user is harmless, because no client has its password.
+// abandon revokes a lease whose credential will not be returned to the client. If the revocation
+// cannot be committed, for example after a loss of leadership, this node drops the database user
+// itself. It cannot leave that to the new leader, which may already have deleted the lease.
 func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -400,8 +403,8 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if !ok || !known {
 		return nil, noSuchLease(req.GetId())
 	}
-	// Update the database server only after the renewal has committed. A failed update then makes
-	// the database user expire too early, instead of outliving the lease.
+	// Extend the database user's expiry only after the renewal has committed, so that the database
+	// user cannot outlive the lease.
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 		return nil, err // a forged role could redirect the admin credential to another server
 	}

@@ -19,8 +19,8 @@ const (
 	scanBatch   = 200 // number of objects to read from the store at a time
 )
 
-// Find searches the names that the caller may list. It never reads other names, so neither the
-// response nor its timing leaks them.
+// Find searches the names that the caller may list. It never reads other names, so not even its
+// timing can reveal them.
 func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.FindResponse, error) {
 	if !slices.Contains([]string{"", "identity", "pipeline", "secret"}, req.GetKind()) {
 		return nil, apierror.Invalid("kind", "the kind is identity, pipeline or secret")
@@ -29,8 +29,8 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
 	}
 	words := strings.Fields(strings.ToLower(req.GetText()))
-	// Users paste secrets into search fields, so the text goes into the encrypted part of the audit
-	// record.
+	// The search text may be a pasted secret. Put it in Reason, because the audit log stores that
+	// field encrypted.
 	call := &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.Search)}, Detail: req.GetKind(), Reason: req.GetText(),
 	}

@@ -25,7 +25,7 @@ const (
 
 	burstSize   = 10 // this many denials of one identity within burstWindow count as a burst
 	burstWindow = 10 * time.Minute
-	// number of recent audit records searched for bursts; bounded to keep latency constant
+	// burstRecords is how many recent audit records are searched for bursts of denials.
 	burstRecords = 5000
 )
 

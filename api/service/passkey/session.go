@@ -24,8 +24,9 @@ func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hiz
 		if a.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
-		// If the session looks expired by this node's clock, send the call through the Raft log.
-		// The state machine then uses the cluster's time to decide whether the session has expired.
+		// This node's clock cannot decide that a session has expired. If the session looks expired,
+		// clear AuditDenialsOnly, so that the call goes through the Raft log and is checked against
+		// cluster time.
 		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
 		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires &&
 			next >= expires+sessionStep.Milliseconds() {

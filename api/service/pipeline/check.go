@@ -113,8 +113,8 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 	return c, err
 }
 
-// add adds a variable to the response. If the policies deny or restrict the action, the variable
-// gets the verdict of the policies. A variable that is already denied keeps its verdict.
+// add adds a variable to the response. If the policies deny or restrict the action, it sets the
+// variable's verdict accordingly. An existing "denied" verdict is never replaced.
 func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.Resource) {
 	by, known := c.decided[on]
 	if !known {
@@ -278,8 +278,8 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 			return reject(apierror.From(err).Message)
 		}
 		if c.out.Warnings = append(c.out.Warnings, notes.Warnings...); len(refs) == 0 {
-			// The wildcard matched no field. Check the wildcard reference itself, because a policy
-			// could still deny it, which would fail the run.
+			// The wildcard matched no field. Check the wildcard reference anyway, because the run
+			// fails if a policy denies it.
 			refs = []grant.Reference{ref}
 		}
 	} else if _, ok := fields[ref.Field]; !ok {
@@ -301,8 +301,8 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	return nil
 }
 
-// consumers returns the registered consumers that use one of the pipeline's secrets and belong to a
-// principal that runs the pipeline.
+// consumers returns the clients that have reported using one of the pipeline's secrets. It includes
+// only clients of principals that run the pipeline.
 func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
 	seen := map[name.Resource]bool{}
 	for _, ref := range append(grant.SecretReferences(c.run), c.brokered...) {

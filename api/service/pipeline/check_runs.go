@@ -26,9 +26,9 @@ const (
 
 type checkedRun = hizov1.CheckPipelineResponse_Run
 
-// addRuns adds recent runs and denials to the response, using only the unencrypted parts of the
-// audit records. All calls by the pipeline's workloads are included. A user can run several
-// pipelines, so a user's call is included only if its audit record names this pipeline.
+// addRuns adds recent runs and denials from the audit log to the response. It includes all calls by
+// the pipeline's workloads. A user can run several pipelines, so a user's call is included only if
+// its audit record names this pipeline.
 func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease},
 		func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })

@@ -19,9 +19,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Reencrypt re-encrypts variables to the newest key of their pipeline. The plaintext never leaves
-// the cluster, so a PipelineOwner may call it. Each value keeps its variable name and expiry, and
-// gets its own audit record. Values that a pipeline run could not decrypt are rejected.
+// Reencrypt re-encrypts variables to the newest key of their pipeline. The PipelineOwner role is
+// enough, because the plaintext never leaves the cluster. Each value keeps its name and expiry, and
+// gets its own audit record. A value is rejected if a run of the pipeline could not decrypt it
+// either.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newReencryption(req)
 	if err != nil {

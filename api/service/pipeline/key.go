@@ -102,8 +102,8 @@ func (s *Service) RotatePipelineKey(
 			if err != nil {
 				return err
 			}
-			// Re-encrypt first. The old keys are needed to decrypt the values, and the expiry set
-			// below may invalidate those keys immediately.
+			// Re-encrypt before setting the expiry of the old keys, which are still needed to
+			// decrypt the values.
 			if err := s.reencryptStored(a, next, &key); err != nil {
 				return err
 			}

@@ -141,8 +141,8 @@ func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject 
 type pipelineChange struct {
 	request proto.Message
 	name    name.PipelineName
-	// subjects returns the actions and resources to authorize. If the pipeline does not exist, p
-	// points to the zero value.
+	// subjects returns the actions and resources to authorize. Its argument p is the stored
+	// pipeline, or an empty Pipeline if none exists.
 	subjects func(p *fsm.Pipeline) ([]gate.Subject, error)
 	edit     func(a *gate.Attempt, p *fsm.Pipeline) error // modifies p, a copy of the stored pipeline
 }
@@ -219,8 +219,8 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	return loadPipeline(res, p)
 }
 
-// SetOffline sets how long the machine that runs a pipeline may cache its values. The call requires
-// the pipeline.grant permission, because cached values cannot be revoked.
+// SetOffline sets how long a machine may cache a pipeline's values for offline use. It requires the
+// pipeline.grant permission, because cached values cannot be revoked.
 func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {

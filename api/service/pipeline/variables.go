@@ -21,10 +21,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetVariables sets and removes variables of a pipeline. Adding a new variable name requires the
-// pipeline.grant permission. Many environment variables can make an interpreter or tool run
-// arbitrary code, and no denylist covers them all. Setting, replacing or removing a secret
-// reference also requires pipeline.grant.
+// SetVariables sets and removes variables of a pipeline. Changing a secret reference requires the
+// pipeline.grant permission. Adding a variable requires it too, because many environment variables
+// can make a program run arbitrary code.
 func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -90,8 +89,8 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			}
 			continue
 		}
-		// A reserved name may be set only to a reference. An encrypted value is not allowed,
-		// because a PipelineOwner or the job's configuration could then choose the value.
+		// A reserved variable, such as PATH, may only be set to a reference. An encrypted value is
+		// not allowed, because a PipelineOwner or the job's configuration could supply that value.
 		if err := allow(n, req.GetAllowReserved() && v.GetReference() != ""); err != nil {
 			return err
 		}

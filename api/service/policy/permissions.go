@@ -47,7 +47,7 @@ func (s *Service) GetPermissions(
 					}
 				}
 				// A caller without permissions on the vault may still have permissions on some of
-				// its secrets. Custom policies can grant only the two actions checked here.
+				// its secrets through a custom policy.
 				if len(item.Actions) == 0 && !strings.Contains(resource, "/") {
 					item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) ||
 						s.gate.AllowsSomeSecret(a, policy.Inject, resource)
@@ -64,7 +64,7 @@ func (s *Service) GetPermissions(
 
 // subjectsOn returns the permissions to check for a resource, which is VAULT or VAULT/PATH. For a
 // vault, these are policy.List on the vault, and policy.Inject on the first of its secrets that the
-// caller's pipeline references.
+// caller's pipeline references, if any.
 func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
 	actions := []policy.Action{
 		policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy,

@@ -216,8 +216,8 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	}, nil
 }
 
-// checkFieldExists decrypts the secret version in res, and returns an error if it lacks the field
-// that ref names.
+// checkFieldExists decrypts the secret version that the call has read, and returns an error if that
+// version has no field ref.Field.
 func checkFieldExists(res *gate.Result, ref name.Reference) error {
 	data, err := res.Released(1)
 	if err != nil {

@@ -160,9 +160,10 @@ func allPrincipals(store *fsm.Store) (principals []string) {
 // accessRoute is one way in which a pipeline run can use a secret: by having the value injected, or
 // by connecting to an upstream that uses the secret.
 type accessRoute struct {
-	action     policy.Action
-	resource   policy.Resource
-	references []string // reported if a policy grants this route; empty means any reference
+	action   policy.Action
+	resource policy.Resource
+	// references to list in the response if this route is allowed; empty means any reference
+	references []string
 	grants     map[string][]*hizov1.AccessPath
 }
 
@@ -185,9 +186,9 @@ func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
 	return routes
 }
 
-// pipelinePaths finds the pipelines that have a reference for which matches returns true. It
-// returns one AccessPath per pipeline, listed under each principal that runs the pipeline. These
-// principals share the same pointer.
+// pipelinePaths returns an AccessPath for each pipeline that has a reference accepted by the
+// `matches` function. The result is keyed by the principals that run the pipelines. Principals of
+// the same pipeline share one *AccessPath.
 func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {

@@ -19,8 +19,8 @@ const (
 	followPollInterval = time.Second // interval at which a stream polls the consumers and rechecks permissions
 )
 
-// Follow streams the state of one rotation. It rechecks the caller's permissions after reading each
-// state and before sending it.
+// Follow streams the state of one rotation. It rechecks the caller's permissions just before
+// sending each update.
 func (s *Service) Follow(
 	req *hizov1.RotationRequest, stream grpc.ServerStreamingServer[hizov1.FollowRotationResponse],
 ) error {
@@ -44,8 +44,8 @@ func (s *Service) Follow(
 		if now.Rotation, err = s.loadRotation(ctx, res, req.Vault, req.Path); err != nil {
 			return err
 		}
-		// Read the history after the state, so that the history includes every attempt that the
-		// state shows as finished.
+		// Read the history after the rotation's state, so that no finished attempt is missing from
+		// the history.
 		now.History = rotationHistory(res.Store, req)
 		consumers, next := res.Store.VaultConsumers(req.Vault, req.Path+"\x00", "", s.limits.ListPage)
 		a, err := s.gate.Recheck(ctx, res, call)

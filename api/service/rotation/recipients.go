@@ -7,9 +7,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// addRecipients adds to the response the principals that received the secret's value but are not
-// registered consumers. A principal can declare how long it will use the value, and is omitted once
-// that time has passed.
+// addRecipients adds to the response the principals that received the secret's value without
+// registering as consumers. A principal is omitted if it declared a lifetime for the value and that
+// lifetime is over.
 func addRecipients(out *hizov1.Rotation, store *fsm.Store, r *fsm.Rotation) {
 	given, now := store.Recipients(r.Vault, r.Path), store.Time()
 	if r.Attempt.State != fsm.RotationIdle && r.Attempt.Promoted == 0 {

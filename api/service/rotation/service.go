@@ -51,7 +51,7 @@ type Config struct {
 type Service struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate    *gate.Gate
-	node    cluster.Leader // used by the engine to write audit records for the secrets that it reads
+	node    cluster.Leader // passed to the engine, which uses it to audit the secrets that it reads
 	limits  *request.Limits
 	engine  Engine          // nil if this node has no rotation targets configured
 	ctx     context.Context // canceled when the server shuts down
@@ -139,9 +139,10 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// checkActiveAttempt rejects settings that would corrupt a rotation attempt in progress. If the
-// target changed, the attempt could finish without setting the new password on the target server.
-// If the mode or a field name changed, a rollback would restore the wrong password.
+// checkActiveAttempt rejects changes to the target, the mode or the field names while a rotation
+// attempt is in progress. With a different target, the attempt could finish without setting the new
+// password on the server. With a different mode or field name, a rollback would restore the wrong
+// password.
 func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	meaning := func(r *fsm.Rotation) [5]any {
 		o := r.Options.Map()
@@ -150,8 +151,8 @@ func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	// DependOn makes this call retry if the rotation changes before the commit. Each step of a
-	// running rotation is such a change, so DependOn is called only when the settings above differ.
+	// Retry this call if the rotation changes before the commit. Do so only if the settings differ,
+	// because a running rotation changes at every step and would cause needless retries.
 	a.DependOn(fsm.ObjRotation(next.Vault, next.Path))
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
 		return apierror.Invalid("options",
@@ -167,9 +168,8 @@ type parsedRotation struct {
 	schedule *schedule.Schedule
 }
 
-// checkTotalSize rejects a new or larger rotation if the total size of all rotations would exceed
-// Limits.Rotations. The limit is approximate: concurrent calls do not count each other's rotations,
-// so together they can exceed it.
+// checkTotalSize rejects a rotation if adding or enlarging it would make the total size of all
+// rotations exceed Limits.Rotations. Concurrent calls can together exceed the limit.
 func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
 	size := rotationSize(r)
 	if old, ok := store.Rotation(r.Vault, r.Path); ok {
@@ -340,9 +340,8 @@ func (s *Service) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
 	}
 }
 
-// serverMayHave lists the versions whose password the target server may currently accept. It
-// applies after a stuck or failed attempt, when the cluster cannot tell which password is active on
-// the server.
+// serverMayHave returns the secret versions whose password the target server may currently accept.
+// After a stuck or failed attempt, the cluster cannot tell which of them is active.
 func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 	switch {
 	case r.Stuck():
@@ -381,8 +380,8 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*
 		})
 }
 
-// Get returns one rotation. If the request's `after` field is set, Get first waits briefly for the
-// rotation to change from that revision.
+// Get returns one rotation. If the request's `after` field holds a revision, Get first waits
+// briefly for a newer revision.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hizov1.Rotation, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {

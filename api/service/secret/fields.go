@@ -77,9 +77,9 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	return out, nil
 }
 
-// groupsOf returns one number per version for the given field. The number is 0 if the version lacks
-// the field. If compare is set, versions get the same number when their values are equal. Otherwise
-// every version that has the field gets 1.
+// groupsOf assigns a group number to each secret version in `values`. Versions without the given
+// field get 0. If `compare` is false, all other versions get 1. If it is true, they get the same
+// positive number only if the field's values are equal.
 func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
 	groups := make([]uint32, len(values))
 	var seen []secret.Bytes

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -29,15 +28,23 @@ import (
 // encrypted to a key that the client generates for each execution, and are returned only after
 // their audit records have committed. Inject returns all requested values or none.
 func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
+	return s.inject(ctx, req, s.gate.Do)
+}
+
+// doFunc authenticates, authorizes, audits and commits a call. For Inject, it checks the caller's
+// token. For Start, it performs a login.
+type doFunc func(context.Context, *gate.Call) (*gate.Result, error)
+
+func (s *Service) inject(ctx context.Context, req *hizov1.InjectRequest, do doFunc) (*hizov1.InjectResponse, error) {
 	if req.GetWhole() != nil {
-		return s.injectWhole(ctx, req)
+		return s.injectWhole(ctx, req, do)
 	}
 	in, err := s.newInjection(req)
 	if err != nil {
 		return nil, err
 	}
 	defer in.wipe()
-	res, err := s.gate.Do(ctx, &gate.Call{Reason: req.GetExecution(), Prepare: in.prepare, Body: in.body})
+	res, err := do(ctx, &gate.Call{Reason: req.GetExecution(), Prepare: in.prepare, Body: in.body})
 	if err != nil {
 		return nil, err
 	}
@@ -47,17 +54,19 @@ func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov
 // injection holds the state of one Inject call.
 type injection struct {
 	*Service
-	req      *hizov1.InjectRequest
-	given    []grant.Reference   // references in the request
-	checked  func() error        // validates the client's encryption key once; call only after authorization
+	req   *hizov1.InjectRequest
+	given []grant.Reference // references in the request
+	// encrypts values to the client's key; expensive to create, so it is set only after
+	// authorization
+	sender   *hybrid.Sender
 	supplied map[string]struct{} // names of the variables for which the request supplies an encrypted value
 
 	// The following fields are reset each time the call is retried.
 	*gate.Run
 	refs      []grant.Reference // the request's references, followed by the pipeline's
 	encrypted []encryptedVariable
-	// leases holds the variables whose values the client builds itself. These refer to a lease or
-	// an upstream, or are composed from other references.
+	// leases holds the variables that the client must resolve itself: references to leases or
+	// upstreams, and texts with embedded references.
 	leases  []fsm.PipelineVariable
 	missing []string
 	values  []*grant.OpenedValue // plaintext of the encrypted variables
@@ -113,7 +122,6 @@ func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 		}
 		in.supplied[v.GetName()] = struct{}{}
 	}
-	in.checked = sync.OnceValue(func() error { return hybrid.CheckPublic(req.GetExecutionKey()) })
 	return in, nil
 }
 
@@ -185,7 +193,8 @@ func (in *injection) addDeclared() error {
 		case v.Reference != "":
 			in.leases = append(in.leases, v)
 		case len(v.Encrypted) > 0:
-			// encryptedSubject denies a request that overrides a stored value
+			// Use the stored value. If the request tries to override it, encryptedSubject denies
+			// the request.
 			if _, given := in.supplied[v.Name]; !given {
 				in.encrypted = append(in.encrypted, encryptedVariable{v.Name, string(v.Encrypted)})
 			}
@@ -224,8 +233,11 @@ func (in *injection) encryptedSubject(a *gate.Attempt, v encryptedVariable) gate
 // that cannot be decrypted is never audited as delivered.
 func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	in.wipe() // wipe the values of an earlier attempt
-	if err := in.checked(); err != nil {
-		return nil, err
+	if in.sender == nil {
+		var err error
+		if in.sender, err = inject.NewSender(in.req.GetExecutionKey()); err != nil {
+			return nil, err
+		}
 	}
 	reads := make([]fsm.Ref, len(in.refs))
 	for i, ref := range in.refs {
@@ -272,6 +284,7 @@ func (in *injection) wipe() {
 func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, error) {
 	out := &hizov1.InjectResponse{
 		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing,
+		ResponseKey: in.sender.EncryptedKey(),
 	}
 	if in.lifetime() > 0 {
 		out.UntilUnix = time.UnixMilli(res.Time).Add(in.lifetime()).Unix()
@@ -290,7 +303,7 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	for i, o := range in.values {
 		v := &hizov1.InjectResponse_Variable{
 			Name: in.encrypted[i].variable, Source: auditquery.EncryptedVariableID(o.Digest),
-			AuditSequence: res.Audit + uint64(len(in.refs)+i),
+			AuditSequence: res.AuditSequence(len(in.refs) + i),
 		}
 		if err := in.sealVariable(out, v, o.Value); err != nil {
 			return nil, err
@@ -314,8 +327,8 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	return out, nil
 }
 
-// releasedRefs encrypts the referenced secret values to the client's key. It returns the values
-// that the request named, and the variables that the pipeline declares.
+// releasedRefs encrypts the referenced secret values to the client's key. The `given` result holds
+// the values that the request named, and `declared` holds the pipeline's variables.
 func (in *injection) releasedRefs(
 	res *gate.Result, out *hizov1.InjectResponse,
 ) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
@@ -341,7 +354,7 @@ func (in *injection) releasedRefs(
 			}
 			decrypted[d.Ref] = value
 		}
-		ref, sequence := in.refs[i], res.Audit+uint64(i)
+		ref, sequence := in.refs[i], res.AuditSequence(i)
 		if ref.Field == name.AllFields {
 			fields, err := expander.Expand(ref, value, out)
 			if err != nil {
@@ -375,13 +388,10 @@ func (in *injection) releasedRefs(
 		if err := in.countBytes(b); err != nil {
 			return nil, nil, err
 		}
-		sealed, err := inject.SealValue(in.req.GetExecutionKey(), inject.Target{
+		sealed := inject.SealValue(in.sender, inject.Target{
 			Cluster: out.ClusterId, Principal: out.Principal,
 			Vault: d.Ref.Vault, Path: d.Ref.Path, Field: ref.Field, Version: d.Ref.Version,
 		}, b)
-		if err != nil {
-			return nil, nil, err
-		}
 		given = append(given, &hizov1.InjectResponse_Value{
 			Version: d.Ref.Version, Sealed: sealed, AuditSequence: sequence,
 		})
@@ -391,15 +401,15 @@ func (in *injection) releasedRefs(
 
 func (in *injection) sealVariable(
 	out *hizov1.InjectResponse, v *hizov1.InjectResponse_Variable, value secret.Bytes,
-) (err error) {
+) error {
 	if err := in.countBytes(value); err != nil {
 		return err
 	}
-	v.Sealed, err = inject.SealVariable(in.req.GetExecutionKey(), inject.VariableTarget{
+	v.Sealed = inject.SealVariable(in.sender, inject.VariableTarget{
 		Cluster: out.GetClusterId(), Principal: out.GetPrincipal(), Pipeline: out.GetPipeline(),
 		Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
 	}, value)
-	return err
+	return nil
 }
 
 // countBytes adds a value's length to the running size of the response. It returns an error as soon
@@ -413,9 +423,9 @@ func (in *injection) countBytes(value secret.Bytes) error {
 	return nil
 }
 
-// checkSize limits how much secret data a pipeline's references make each node read. The limit is
-// limits.Refs values of the maximum size, which is the most that a request without a pipeline can
-// read.
+// checkSize limits the total size of the secrets that a pipeline references, because every node
+// must read them. The limit is limits.Refs times limits.Value, the same as for a request without a
+// pipeline.
 func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 	if len(reads) <= in.limits.Refs {
 		return nil

@@ -21,7 +21,9 @@ import (
 
 // injectWhole serves a request for all fields of a secret. The agent sends such requests on behalf
 // of HashiCorp Vault clients.
-func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
+func (s *Service) injectWhole(
+	ctx context.Context, req *hizov1.InjectRequest, do doFunc,
+) (*hizov1.InjectResponse, error) {
 	if len(req.GetRefs())+len(req.GetEncrypted()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
 		return nil, apierror.Invalid("whole", "a request for a whole secret asks for nothing else: split the request")
 	}
@@ -40,14 +42,15 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 		return s.grantedVersions(ctx, t, w)
 	}
 	var refs []name.Reference
-	res, err := s.gate.Do(ctx, &gate.Call{
+	var sender *hybrid.Sender
+	res, err := do(ctx, &gate.Call{
 		Reason: req.GetExecution(),
 		Prepare: func(a *gate.Attempt) (err error) {
 			refs, err = s.grantedFields(a, t, w)
 			return err
 		},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := hybrid.CheckPublic(req.GetExecutionKey()); err != nil {
+		Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
+			if sender, err = inject.NewSender(req.GetExecutionKey()); err != nil {
 				return nil, err
 			}
 			reads := make([]fsm.Ref, len(refs))
@@ -62,12 +65,12 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return sealWhole(res, req, refs)
+	return sealWhole(res, req, refs, sender)
 }
 
-// grantedFields returns the fields that the caller will receive, and sets them as the subjects to
-// authorize. A caller who may inject the whole secret receives all fields. Any other caller
-// receives the fields that its pipeline references.
+// grantedFields returns the fields that the caller will receive, and sets them as the call's
+// authorization subjects. A caller who may inject the whole secret receives all fields. Otherwise
+// the caller receives only the fields that the caller's pipeline references.
 func (s *Service) grantedFields(
 	a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole,
 ) ([]name.Reference, error) {
@@ -91,8 +94,8 @@ func (s *Service) grantedFields(
 	if !s.gate.Allows(a, subject(all)) {
 		head, _ := a.Store.Secret(all.Vault, all.Path)
 		for _, ref := range grant.SecretReferences(run) {
-			// A reference without a version number means the current version. It therefore also
-			// matches a request that names the current version by number.
+			// A reference without a version means the current version, so it also matches a request
+			// for the current version's number.
 			fits := ref.Version == all.Version || ref.Version == 0 && w.GetVersion() == head.Current
 			if ref.Resource == all.Resource && fits && !slices.Contains(refs, ref) {
 				refs = append(refs, ref)
@@ -110,7 +113,9 @@ func (s *Service) grantedFields(
 }
 
 // sealWhole encrypts the referenced fields to the client's per-execution key.
-func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Reference) (*hizov1.InjectResponse, error) {
+func sealWhole(
+	res *gate.Result, req *hizov1.InjectRequest, refs []name.Reference, to *hybrid.Sender,
+) (*hizov1.InjectResponse, error) {
 	data, err := res.Released(len(refs))
 	if err != nil {
 		return nil, err
@@ -132,6 +137,7 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 	whole.Metadata = loadMetadata(res.Store, d.Ref.Vault, d.Ref.Path)
 	out := &hizov1.InjectResponse{
 		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Whole: whole,
+		ResponseKey: to.EncryptedKey(),
 	}
 	for _, field := range slices.Sorted(maps.Keys(value)) {
 		if !slices.ContainsFunc(refs, func(r name.Reference) bool {
@@ -139,13 +145,10 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 		}) {
 			continue
 		}
-		whole.Sealed[field], err = inject.SealValue(req.GetExecutionKey(), inject.Target{
+		whole.Sealed[field] = inject.SealValue(to, inject.Target{
 			Cluster: out.ClusterId, Principal: out.Principal, Vault: d.Ref.Vault, Path: d.Ref.Path, Field: field,
 			Version: d.Ref.Version,
 		}, value[field])
-		if err != nil {
-			return nil, err
-		}
 		if slices.Contains(asJSON, field) {
 			whole.JsonFields = append(whole.JsonFields, field)
 		}

@@ -9,14 +9,13 @@ import (
 
 // reservations assigns version numbers to concurrent Put calls for the same secret. A value is
 // encrypted for a specific version number, so the number must be chosen before the commit. Without
-// reservations, concurrent calls would all pick the same number, and only one would succeed. A
-// reserved number is only a prediction: the state machine checks it, and the call is retried if it
-// is wrong.
+// reservations, concurrent calls would all pick the same number, and only one would succeed.
 //
-// A Put holds its number from when it calls reserve until it calls done. Commands must enter the
-// Raft log in version order, so each Put waits until the previous one has enqueued its command. If
-// a Put fails, all numbers reserved after it are wrong. The queue is then marked broken, and new
-// calls wait until it is empty.
+// A reserved number is only a prediction. If the state machine finds it wrong, the call is retried.
+//
+// A Put holds its number between its calls to reserve and done. Raft commands must be in version
+// order, so each Put waits until the previous Put has enqueued its command. If a Put fails, all
+// later numbers are wrong. New Puts then wait until the secret's queue is empty.
 type reservations struct {
 	mu     sync.Mutex
 	queues map[string]*versionQueue
@@ -41,9 +40,9 @@ type reservation struct {
 func newReservations() *reservations { return &reservations{queues: make(map[string]*versionQueue)} }
 
 // reserve joins the queue for a secret, waiting if necessary, and reserves a version number. The
-// `next` callback returns the next unused version number in the store. If exclusive is set, the Put
-// waits until it is alone in the queue. Set it for a Put that is on its last retry, or that reads
-// the previous version.
+// `next` callback returns the next unused version number in the store. If `exclusive` is true,
+// reserve first waits until the queue is empty. Set it for a Put's last retry, and for a Put that
+// reads the previous version.
 func (rs *reservations) reserve(
 	ctx context.Context, path string, exclusive bool, next func() uint32,
 ) (*reservation, error) {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/grant"
@@ -22,24 +23,27 @@ import (
 
 // Config holds the dependencies of a Service.
 type Config struct {
-	Gate   *gate.Gate
-	Limits *request.Limits
+	Gate       *gate.Gate
+	Limits     *request.Limits
+	Federation *federation.Federation
 }
 
 // Service implements hizov1.SecretServiceServer.
 type Service struct {
 	hizov1.UnimplementedSecretServiceServer
-	gate     *gate.Gate
-	limits   *request.Limits
-	versions *reservations
+	gate       *gate.Gate
+	limits     *request.Limits
+	federation *federation.Federation
+	versions   *reservations
 }
 
 // New returns the service.
 func New(c Config) *Service {
 	return &Service{
-		gate:     c.Gate,
-		limits:   c.Limits,
-		versions: newReservations(),
+		gate:       c.Gate,
+		limits:     c.Limits,
+		federation: c.Federation,
+		versions:   newReservations(),
 	}
 }
 
@@ -80,9 +84,9 @@ type writeRequest interface {
 	GetRetryKey() string
 }
 
-// storeVersion stores the result of the encrypt callback as the secret's next version. Set
-// exclusive if the callback reads the secret, so that storeVersion first waits for earlier writes
-// to finish.
+// storeVersion stores the result of the `encrypt` callback as the secret's next version. If
+// `exclusive` is true, it first waits for earlier writes to finish. That is required if the
+// callback reads the secret.
 func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, exclusive bool,
 	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {

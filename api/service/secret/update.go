@@ -19,9 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Update creates a new version of a secret from an existing version. It never checks whether a new
-// value equals the old one. Such a check would let a caller confirm a guessed value without having
-// the reveal permission.
+// Update creates a new version of a secret from an existing version. It never compares a new value
+// with the old value, because a caller without the reveal permission could use that to confirm a
+// guess.
 func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov1.PutResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -115,8 +115,8 @@ func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 		_, kept := req.GetFields()[field]
 		return kept
 	})
-	// If the check-and-set version is wrong, return nil here, so that the state machine reports the
-	// version mismatch instead.
+	// If the check-and-set version is wrong, skip this check. The state machine will report the
+	// version mismatch.
 	if len(dropped) == 0 || req.Cas != nil && req.GetCas() != current.From.Version {
 		return nil
 	}

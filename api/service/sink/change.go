@@ -22,9 +22,8 @@ import (
 
 const (
 	minKeepSeconds = 86400 // minimum retention, except in development clusters
-	// confirmMargin is added to fsm.SinkDelay when computing the time at which a confirmed change
-	// takes effect. The state machine rejects a confirmation if that time is less than
-	// fsm.SinkDelay after the commit, so the margin allows for commit latency.
+	// confirmMargin is added to the delay of a confirmed change, to allow for commit latency. The
+	// state machine requires that a full fsm.SinkDelay still remains when the confirmation commits.
 	confirmMargin = 10 * time.Second
 )
 
@@ -124,8 +123,8 @@ func (s *Service) propose(
 		}
 		c := fsm.SinkChange{ID: id, By: a.Caller.Name}
 		err = fill(a, &c)
-		// Set out even if fill failed. If the client is retrying a request that has already
-		// succeeded, gate.Do may still report success, and out is then returned.
+		// Set `out` even if `fill` failed. For a retry of a request that already succeeded, gate.Do
+		// may ignore the error, and `out` is then the response.
 		out = sinkChangeToProto(c)
 		if out.InEffect = req.GetNow() || keepsLonger(a, c); err != nil {
 			return nil, err
@@ -158,8 +157,8 @@ func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 	return hex.EncodeToString(sum[:8]), nil
 }
 
-// keepsLonger reports whether a change sets a retention that is at least as long as the current
-// one. If the stored retention fails its MAC check, it is treated as infinite.
+// keepsLonger reports whether a change sets a retention period at least as long as the current
+// period. A stored period that fails its MAC check counts as infinite.
 func keepsLonger(a *gate.Attempt, c fsm.SinkChange) bool {
 	have, ok := a.Store.Retention()
 	if ok && a.VerifyMAC(have, have.MAC, fsm.ObjRetention) != nil {

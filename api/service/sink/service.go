@@ -37,7 +37,8 @@ func New(c Config) *Service {
 
 const (
 	maxSinkOptions = 32
-	// applies separately to a sink's combined options and to its credential
+	// maxSinkBytes limits the total size of a sink's options. The sink's credential has a separate
+	// limit of the same size.
 	maxSinkBytes   = 16 << 10
 	maxKeepSeconds = 100 * 365 * 86400 // maximum retention and object lock duration
 )
@@ -82,8 +83,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 	return out, nil
 }
 
-// TestSink sends this call's own audit record to a receiver. It sends no other records, so it needs
-// no confirmation by a second user.
+// TestSink tests a sink configuration by sending one audit record, the record of this call. No
+// other records are disclosed, so the call needs no confirmation by a second user.
 func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*hizov1.TestSinkResponse, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()

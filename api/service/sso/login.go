@@ -113,8 +113,8 @@ func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider
 	return s.provider, err
 }
 
-// checkLink validates the code of a one-time link and returns its hash, or nil if code is empty.
-// This check rejects an invalid link before the user is redirected to the provider.
+// checkLink validates the code of a one-time link, so that an invalid link is rejected before the
+// user is redirected to the provider. It returns the code's hash, or nil if the code is empty.
 func (c *ssoCall) checkLink(code string) ([]byte, error) {
 	if code == "" {
 		return nil, nil
@@ -222,7 +222,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		Claims: map[string]string{"claim.iss": c.issuer, "claim.sub": p.Subject},
 	}
 	if p.Link != nil {
-		// the audit record of the link's creation has the same id
+		// This ID also appears in the audit record that was written when the link was created.
 		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8])
 	}
 	var account fsm.SSOAccount
@@ -249,9 +249,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	return c.gate.Login(ctx, l)
 }
 
-// resolveAccount returns the binding between an identity provider account and a Hizo user. If the
-// login came with a one-time link, it returns a new binding to the link's user. The state machine
-// validates the binding again.
+// resolveAccount returns the record that maps an identity provider account to a Hizo user. If the
+// login came with a one-time link, it returns a new record for the link's user.
 func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -281,7 +280,7 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 		return a, whyUnbound, err
 	}
 	// Deny the login if the user is a SecurityEngineer and this login method is not enabled for
-	// that role. The rule is hard-coded, because an attacker who phished a SecurityEngineer could
+	// that role. This rule is hard-coded, because an attacker who phished a SecurityEngineer could
 	// delete a policy.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err

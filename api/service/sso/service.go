@@ -61,8 +61,7 @@ func New(c Config) *Service {
 const maxClientSecret = 1 << 10 // in bytes
 
 // onSSO returns the permission to check for an action on the SSO provider. SSO has no actions of
-// its own. It reuses those for JWT issuers and their bindings, so that the same policies govern
-// both.
+// its own. It uses those for JWT issuers and bindings.
 func onSSO(action policy.Action) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
 }
@@ -85,7 +84,7 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers(),
 		DeviceEngineers: in.GetDeviceCodeForEngineers(),
 	}
-	// deferred until the caller is authorized, because it contacts the provider
+	// The check contacts the provider, so run it only after the caller is authorized.
 	try := sync.OnceValue(func() error {
 		provider, err := s.federation.NewProvider(p, secret.Bytes{})
 		if err != nil {

@@ -84,10 +84,12 @@ const (
 	awaitPollInterval = 500 * time.Millisecond
 )
 
-// AwaitUpstream is a long poll that notifies a broker of a change to its upstream. If nothing
-// changes, the response confirms that the broker still has permission to use the upstream. A watch
-// stream could not confirm this: a follower that is cut off from the leader keeps serving watches
-// for a few seconds, and an idle stream looks the same as a dead one.
+// AwaitUpstream is a long poll that tells a broker (a credential proxy) when its upstream changes.
+// If nothing changes, the response confirms that the broker may still use the upstream.
+//
+// A watch stream is not used for this, because silence on a stream does not prove that the
+// permission still holds. The stream may be dead, or its node may have lost contact with the
+// leader.
 func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRequest) (*hizov1.UpstreamState, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err != nil {

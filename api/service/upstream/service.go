@@ -72,7 +72,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 		if err := checkUpstream(a, u); err != nil {
 			return nil, err
 		}
-		o := req.GetOptions() // validated above, so a secret pasted by mistake does not reach the audit log
+		o := req.GetOptions() // the options were validated above, so they are safe to write to the audit log
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
 		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300),
 			strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))

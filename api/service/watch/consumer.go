@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A consumer belongs to the principal that registered it. No other principal can replace it, send
-// acknowledgments for it, or remove it.
+// A consumer is a client that reports which secret versions it uses. Only the principal that
+// registered a consumer can update or remove it.
 
 const (
 	consumerTTL = 5 * time.Minute // used if the request specifies no TTL
@@ -144,10 +144,9 @@ func (s *Service) AckConsumer(
 	return out, nil
 }
 
-// handleHeartbeat queues a consumer's heartbeat. A heartbeat requires the same permissions as any
-// other AckConsumer call. Heartbeats are committed in batches, with one audit record per batch. A
-// leader change loses the queued heartbeats, which is harmless because a consumer sends several per
-// TTL.
+// handleHeartbeat authorizes and queues a consumer's heartbeat. Heartbeats are committed in
+// batches, with one audit record per batch. Queued heartbeats are lost on a leader change. That is
+// harmless, because a consumer sends several heartbeats per TTL.
 func (s *Service) handleHeartbeat(
 	ctx context.Context, id string, noted []*hizov1.ConsumerUse,
 ) (*hizov1.AckConsumerResponse, error) {
@@ -175,7 +174,8 @@ func (s *Service) handleHeartbeat(
 		return nil, err
 	}
 	s.notes.set(res.Caller.Name, id, noted)
-	// Queue the heartbeat only if a fifth of the TTL has passed since the last committed one.
+	// To save Raft writes, queue a heartbeat only if the last committed heartbeat is at least a
+	// fifth of the TTL old.
 	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 {
 		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
 	}

@@ -9,10 +9,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hub reads this node's events from the store on behalf of all watches, and keeps the newest events
-// in a ring buffer. There are no per-watch queues. The hub only wakes the watches that an event
-// matches (wake.go), and they then read from the buffer. A watch that has fallen too far behind
-// reads from the store instead.
+// hub reads events from the store on behalf of all watches, and keeps the newest events in a ring
+// buffer. When an event matches a watch, the hub wakes the watch, which then reads from the buffer.
+// A watch that has fallen too far behind reads from the store instead.
 type hub struct {
 	store *fsm.Store
 
@@ -80,9 +79,9 @@ func (h *hub) step() bool {
 	return len(events) == hubBatch
 }
 
-// read returns up to hubBatch events after a cursor, and the cursor to resume from. It returns
-// false if those events are no longer stored. The watch must then resync, starting at the returned
-// cursor. The events are shared and must not be modified.
+// read returns up to hubBatch events after the cursor `at`, and the cursor to resume from. The
+// events are shared and must not be modified. If they are no longer stored, ok is false, and the
+// watch must resync starting at `next`.
 func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

@@ -39,8 +39,8 @@ func checkNote(text string) error {
 	return nil
 }
 
-// set replaces the notes of a registered consumer with those in the `uses` argument. If that
-// argument contains no notes, the old notes are kept.
+// set replaces a registered consumer's notes with the notes in `uses`. If `uses` has no notes, set
+// changes nothing.
 func (n *notes) set(principal, id string, uses []*hizov1.ConsumerUse) {
 	var list []note
 	for _, u := range uses {

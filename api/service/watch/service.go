@@ -81,10 +81,9 @@ func (s *Service) Run(ctx context.Context) {
 const (
 	watchCheckInterval = time.Second // how often to check for expired tokens, loss of the leader, and sealing
 
-	// An idle stream sends its current cursor to the client as a heartbeat. It does so once
-	// watchBeat has elapsed and watchBeatEvents events have occurred that the stream does not
-	// match. This keeps the client's cursor recent enough to resume from the hub's buffer after a
-	// reconnect. On a quiet cluster, idle streams send nothing.
+	// An idle stream sends its cursor to the client as a heartbeat, so that the client has a recent
+	// position to resume from after a reconnect. A heartbeat is due once watchBeat has elapsed and
+	// the stream has skipped watchBeatEvents non-matching events.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
 )
@@ -202,7 +201,7 @@ type watch struct {
 	out     *sender
 	alarm   alarm
 	readSet []fsm.Read // store objects that the last permission check depended on
-	sentSet []fsm.Read // value of readSet when sendPosition last ran
+	sentSet []fsm.Read // copy of readSet, taken when sendPosition last ran
 	wokenAt time.Time  // when a change to an object in readSet last woke the stream
 	own     string     // the caller's pipeline (VAULT/NAME) at the last permission check
 }
@@ -237,8 +236,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 			_, err := a.CallerRun()
 			own = a.PipelineName()
 			a.Entitled = own != ""
-			// A user may watch only a pipeline that they are allowed to run. A workload may always
-			// watch its own pipeline, so Granted is set only for users.
+			// Only users need a separate permission: they must be allowed to run the pipeline. A
+			// workload may always watch its own pipeline.
 			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser
 			return err
 		}
@@ -264,8 +263,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 
 // begin finds the cursor that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	// A watch of all injectable secrets ignores the client's cursor and starts over, because the
-	// set of secrets that the caller may inject could have changed in the meantime.
+	// A watch of all secrets that the caller may inject cannot resume from a cursor, because that
+	// set of secrets may have changed.
 	if cursor == "" || k.injectable {
 		k.at = k.result.Store.EventsEnd()
 		return k.sendPosition(ctx, cursor != "")
@@ -332,13 +331,13 @@ func (k *watch) run(ctx context.Context) error {
 	}
 }
 
-// sleep waits until there is something to send, or permissions must be rechecked. The count
-// argument is the value of hub.count before the watch last read events.
+// sleep waits until there is something to send, or permissions must be rechecked. The `count`
+// argument is the value that hub.count had before the watch last read events.
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
 	if time.Since(k.wokenAt) < watchCheckInterval {
-		// The watch was woken recently, so leave the recheck to the next periodic check. A burst of
-		// policy changes then wakes each watch only once.
+		// The watch was woken recently, so defer the permission check until the next periodic tick.
+		// This way, a burst of policy changes does not wake the watch for every change.
 		k.alarm.recheck = 0
 	} else {
 		var stop func()
@@ -420,8 +419,8 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if e.Kind != fsm.EventPipelineChanged {
 			return false, nil
 		}
-		// Match the caller's previous pipeline too, so that the caller learns when it was removed
-		// from that pipeline.
+		// Also match the pipeline that the caller had at the previous check, so that the caller is
+		// notified of being removed from it.
 		before, changed := k.own, e.Vault+"/"+e.Path
 		k.own = a.PipelineName()
 		return changed == before || changed == k.own, nil
@@ -440,8 +439,8 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if !secret {
 			return true, nil
 		}
-		// Check each secret, because a policy may hide it even from a caller who may watch its
-		// vault.
+		// Check the permission per secret. A caller who may watch a vault can still be denied
+		// individual secrets by a policy.
 		return a.Allows(watchSecret(e.Vault, e.Path))
 	}
 	return false, nil

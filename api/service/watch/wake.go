@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// topic is a class of events that wakes a watch. A watch's topics must cover every event that the
-// watch sends, and may cover others too.
+// topic is a class of events that a watch subscribes to. An event wakes the watches subscribed to
+// its topic. Topics may be broader than the watch's filters, but must never be narrower.
 type topic struct {
 	kind        topicKind
 	vault, path string
@@ -73,9 +73,9 @@ func (h *hub) unsubscribe(s *subscriber) {
 	}
 }
 
-// sleep marks a watch that found no new events as asleep. The count argument is the value of
-// hub.count before the watch's last read. If events have arrived since, s.woken is signaled
-// immediately. Call resume after waiting.
+// sleep marks a watch as asleep. The caller must then wait on s.woken and call resume. The `count`
+// argument is hub.count from before the watch last read events. If hub.count has changed since,
+// s.woken is signaled immediately.
 func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -37,9 +37,9 @@ func (v Version) json() versionJSON {
 	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
-// Secret returns the response to a read. The fields named in jsonFields hold JSON text, or are
-// empty for null. All other fields are strings. If a field is not valid UTF-8, Secret returns an
-// error that names the field.
+// Secret returns the response to a read. Fields named in jsonFields hold JSON text, where an empty
+// value means null. All other fields are strings. Secret returns an error if a field is not valid
+// UTF-8.
 func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response, error) {
 	data := make(Object, len(fields))
 	for field, value := range fields {
@@ -74,8 +74,8 @@ func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 }
 
 // Gone returns the response to a read of a deleted or destroyed version: a 404 with the version's
-// metadata. It returns nil if the version is neither deleted nor destroyed. A number of 0 means the
-// current version.
+// metadata. It returns nil if the version is neither deleted nor destroyed. Version number 0 means
+// the current version.
 func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	for _, v := range versionsIn(secret) {
 		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {

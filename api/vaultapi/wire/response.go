@@ -75,7 +75,7 @@ func setHeaders(w http.ResponseWriter) {
 // Error is an error with its HTTP status. The message never contains a secret value.
 type Error struct {
 	Status int
-	// if empty, the response has "errors": [], which is how Vault reports a missing secret
+	// Message is empty for a missing secret. The response then has "errors": [], as in Vault.
 	Message    string
 	RetryAfter time.Duration // Retry-After header of a 429 response
 }

@@ -16,9 +16,9 @@ import (
 
 const (
 	callers = 64 // concurrent calls of the authenticated client
-	// window is how long the client is measured at a time. Each round has one window with the
-	// attack aimed at a dummy server, and one with it aimed at the nodes. Windows are short, so
-	// that background load affects both equally.
+	// window is the duration of one measurement. Each round measures the client twice: while a
+	// dummy server is attacked, and while the nodes are attacked. The window is short, so that
+	// background load affects both measurements equally.
 	window = 500 * time.Millisecond
 )
 
@@ -89,8 +89,8 @@ func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) 
 	return errors.Join(failures...)
 }
 
-// reveal calls Reveal back to back from several goroutines for the duration of window. It returns
-// the latency of each call.
+// reveal sends Reveal requests continuously from several goroutines for one measurement window. It
+// returns the latency of each request.
 func reveal(ctx context.Context, c *testbed.Cluster) ([]time.Duration, error) {
 	var wg sync.WaitGroup
 	var took [callers][]time.Duration
@@ -156,9 +156,8 @@ func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// growth measures how much the audit log grows under attack, with no other clients active. The
-// attack runs for d/2 from each flood.Origin. Growth is measured on a text export of the log, which
-// is larger than what a node stores.
+// growth measures how much the audit log grows during an attack of duration d, with no other
+// clients active. It measures a text export of the log, which is larger than the stored log.
 func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+2*time.Minute)
 	defer cancel()

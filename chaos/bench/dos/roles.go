@@ -51,9 +51,8 @@ func runRole(ctx context.Context, text string) error {
 	return nil
 }
 
-// runDummy runs the baseline server, which closes every connection immediately. Attacking this
-// server shows how much the attacker's own load slows the machine. Any further slowdown when a node
-// is attacked comes from that node's work.
+// runDummy runs a server that closes every connection immediately. Attacking this server gives the
+// baseline: the slowdown caused by merely running the attacker on the same machine.
 func runDummy() error {
 	l, err := net.Listen("tcp", fmt.Sprint(":", dummyPort))
 	for err == nil {
@@ -70,7 +69,8 @@ type process struct {
 	ran time.Duration // run time, excluding pauses
 }
 
-// start starts a child process with GOMAXPROCS=1. prefix is prepended to its command line.
+// start starts a child process with GOMAXPROCS=1. The `prefix` arguments are prepended to its
+// command line.
 func start(r role, prefix ...string) (*process, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -27,8 +27,7 @@ type writers struct {
 
 // trial holds the measurements of one leader change. A trial begins when the leader is killed or
 // told to transfer leadership. It ends when every writer has completed a write that started after
-// the old leader was gone. Earlier writes do not count, because the old leader may have served
-// them.
+// the old leader was gone.
 type trial struct {
 	from, gone time.Time     // when the trial began, and when the old leader was gone (zero until then)
 	last       time.Time     // latest acknowledgment of any write that began during the trial

@@ -30,8 +30,8 @@ func (b *bench) reveal(ctx context.Context, i int) error {
 	return err
 }
 
-// callDuring runs the `work` function, and meanwhile calls `do` repeatedly, at most once per pause.
-// It returns the latency of each `do` call in milliseconds.
+// callDuring calls do() once per `pause` interval for as long as work() is running. It returns the
+// latency of each do() call in milliseconds.
 func callDuring(ctx context.Context, pause time.Duration, do call, work func() error) (took []float64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- work() }()

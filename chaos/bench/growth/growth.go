@@ -44,7 +44,7 @@ type figure struct {
 	name, unit string
 	value      float64
 	compared   bool    // if set, the large cluster's value must not exceed twice the small cluster's
-	least      float64 // when the clusters are compared, smaller values count as this value
+	least      float64 // values are rounded up to this minimum before the clusters are compared
 	most       float64 // upper limit for the large cluster; 0 means none
 }
 

@@ -23,8 +23,8 @@ import (
 
 const secrets = 20_000
 
-// populate writes the secrets and grows the audit log to b.records records. For speed, it stops the
-// cluster and applies Reveal audit records directly to the leader's state. It then restarts all
+// populate writes the secrets and grows the audit log to the size in b.records. For speed, it stops
+// the cluster and writes the audit records directly into the leader's state. It then restarts all
 // nodes from a snapshot of that state.
 func (b *bench) populate(ctx context.Context) error {
 	if _, err := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
@@ -43,8 +43,8 @@ func (b *bench) populate(ctx context.Context) error {
 		voters.Servers = append(voters.Servers, raft.Server{
 			ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name),
 		})
-		// Stop the followers first. Otherwise a follower could sign audit records that are missing
-		// from the leader's state, which all nodes are restarted from.
+		// Stop the followers first. All nodes will restart from the leader's state, so no follower
+		// may sign audit records that the leader lacks.
 		if n != leader {
 			err = errors.Join(err, n.Stop(syscall.SIGKILL))
 		}

@@ -32,10 +32,9 @@ func (b *bench) calls(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
 }
 
-// watches measures the cost of puts while the leader alternately serves 10 and 2,000 watches of
-// unrelated secrets. The two costs must be within 10% of each other, but a machine's speed drifts
-// by more than that. To cancel the drift, the leader's CPU time is divided by that of a follower,
-// which applies the same puts and serves no watches.
+// watches checks that a put costs at most 10% more with 2,000 unrelated watches open than with 10.
+// To cancel out changes in machine speed, it divides the leader's CPU time by the CPU time of a
+// follower, which serves no watches.
 func (b *bench) watches(ctx context.Context) error {
 	var tokens []string
 	// use several users, because the number of watches per user is limited

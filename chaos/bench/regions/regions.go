@@ -1,7 +1,7 @@
 // Package regions measures the latency of a cluster whose nodes and clients are in distant regions.
-// The baseline is the time of the network round trips that an operation needs. The benchmark fails
-// if a single client's latency exceeds 1.5 times that baseline, or if leadership does not return to
-// the preferred leader. docs/regions.md has the results.
+// The benchmark fails if an operation by a single client takes more than 1.5 times as long as its
+// required network round trips. It also fails if leadership does not return to the preferred
+// leader. docs/regions.md has the results.
 package regions
 
 import (
@@ -40,8 +40,8 @@ func rtt(a, b region) time.Duration {
 	}[a][b]
 }
 
-// clientAddr returns the source IP address of a region's Go clients. Its last byte matches that of
-// the region's node, so that regionOf works for both.
+// clientAddr returns the source IP address of a region's Go clients. The last byte of the address
+// identifies the region, as it does for nodes.
 func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
 
 // regionOf returns the region of a node or a client. The testbed's own address is in region D.
@@ -92,7 +92,9 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	for _, n := range b.Nodes {
 		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
 			if receiver, ok := nodes[to]; ok && receiver != n.Number {
-				return 0 // traffic between nodes crosses two links; delay it only on the receiver's
+				// A packet between two nodes crosses two links, the sender's and the receiver's.
+				// Delay it only once, on the receiver's link.
+				return 0
 			}
 			return rtt(regionOf(from), regionOf(to)) / 2
 		})

@@ -142,8 +142,8 @@ func (b *bench) newConnection(ctx context.Context, r region, addrs []string) sam
 	}
 }
 
-// command returns a sample that runs hizo in the network namespace of the region's node. Region D
-// uses the testbed's own namespace.
+// command returns a function that times one run of the hizo CLI from region r. The CLI runs in the
+// network namespace of the region's node, or in the testbed's namespace for region D.
 func (b *bench) command(ctx context.Context, r region, tokenFile string, args ...string) sample {
 	args = append([]string{b.hizo}, args...)
 	if r != regionD {
@@ -161,7 +161,7 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 	}
 }
 
-// job returns a sample that runs a hizo command which logs in as a workload. Each run uses a new
+// job returns a function that times a hizo command that logs in as a workload. Each run uses a new
 // workload, because logins are rate-limited per account.
 func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
 	return func() (time.Duration, error) {

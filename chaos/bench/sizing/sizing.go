@@ -67,10 +67,9 @@ type bench struct {
 	out     io.Writer
 }
 
-// The simulated cluster commits one Raft entry of 64 records (perEntry) every 20 milliseconds
-// (pace), which is 3,200 records per second. The store remembers request IDs for a limited time, to
-// detect retries. At this rate none of them expires during the run, so the store holds as many as
-// on a busy day.
+// The simulated cluster commits one Raft entry of perEntry records every `pace` milliseconds, or
+// 3,200 records per second. At this rate, no stored request ID expires during the run, as on a busy
+// day.
 const (
 	perEntry = 64
 	pace     = 20
@@ -197,8 +196,8 @@ func (w *bench) read(int) (fsm.Command, error) {
 	return c, err
 }
 
-// sealed returns a dummy encrypted part for an audit record. Its 64 bytes stand in for the client
-// address, reason, request id and claims.
+// sealed returns 64 dummy bytes, encrypted for an audit record. They stand in for the record's
+// confidential fields: client address, reason, request ID and claims.
 func (w *bench) sealed() ([]byte, error) {
 	return envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64))
 }

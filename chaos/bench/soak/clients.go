@@ -141,8 +141,8 @@ func (l *load) export(ctx context.Context, _ int) error {
 	return err
 }
 
-// passwordLogin logs the administrator in; every sixth call makes two concurrent logins. The other
-// activities switch to the new token, so a run can be longer than a token's lifetime.
+// passwordLogin logs the administrator in and replaces the shared token, so that the test can
+// outlast a token's TTL. Every sixth call performs two logins concurrently.
 func (l *load) passwordLogin(ctx context.Context, i int) error {
 	n := 1
 	if i%6 == 5 {

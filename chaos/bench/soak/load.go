@@ -64,8 +64,8 @@ func (a *activity) repeat(ctx context.Context) {
 		running <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-running }()
-			// Do not inherit the run's deadline. The call is canceled only after ctx is done, so a
-			// call that is cut off by the end of the run never counts as a failure.
+			// Cancel the call only after ctx is done, rather than giving it ctx's deadline. This
+			// way, a call interrupted by the end of the run is never counted as a failure.
 			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()

@@ -24,11 +24,10 @@ const (
 type quantity struct {
 	name string
 	of   func(sample) float64
-	// The run is split into thirds. From one third to the next, the value may grow by the sum of
-	// the following three allowances.
+	// The next three fields add up to the growth allowed from one third of the run to the next.
 	noise      float64 // absolute allowance
 	share      float64 // allowance as a fraction of the earlier value
-	perRequest float64 // allowance for each request served between the two thirds
+	perRequest float64 // allowance for each request served in between
 	// waits is true if the value includes time spent waiting for a CPU. If the machine's load
 	// average rises, the value may then rise in proportion.
 	waits bool
@@ -84,8 +83,7 @@ func judge(samples []sample) (findings []string) {
 }
 
 // maxMemory returns a node's highest sustained memory use and its highest peak. Sustained use is
-// the median of five consecutive samples, because in a short run, hashing one password can inflate
-// a single sample.
+// the median of five consecutive samples, which filters out brief spikes.
 func maxMemory(samples []sample) (usual, peak float64) {
 	var all []float64
 	for _, s := range samples {

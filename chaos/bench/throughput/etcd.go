@@ -3,10 +3,8 @@ package throughput
 import (
 	"bytes"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,12 +15,14 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/hizo/hizo/chaos/bench/internal/baseline"
 )
 
 // etcdCluster is a cluster of three etcd processes on this machine, with TLS for peers and clients.
 type etcdCluster struct {
 	system
-	procs processes
+	procs baseline.Processes
 	conns []*grpc.ClientConn // connections to the leader, shared by all clients
 	value []byte
 	keys  int
@@ -31,14 +31,14 @@ type etcdCluster struct {
 const connections = 8 // number of gRPC connections to Hizo, and to etcd
 
 func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err error) {
-	version, err := versionOf(o.etcd)
+	version, err := baseline.VersionOf(o.etcd)
 	if err != nil {
 		return nil, err
 	}
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return nil, err
 	}
-	pki, err := newPKI(dir)
+	pki, err := baseline.NewPKI(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -51,30 +51,30 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 	const nodes = 3
 	var clients, peers, initial []string
 	for i := range nodes {
-		clients = append(clients, freePort())
-		peers = append(peers, freePort())
+		clients = append(clients, baseline.FreePort())
+		peers = append(peers, baseline.FreePort())
 		initial = append(initial, fmt.Sprintf("e%d=https://%s", i+1, peers[i]))
 	}
 	for i := range nodes {
-		err := e.procs.start(filepath.Join(dir, fmt.Sprintf("e%d.log", i+1)), o.etcd,
+		err := e.procs.Start(filepath.Join(dir, fmt.Sprintf("e%d.log", i+1)), o.etcd,
 			"--name", fmt.Sprintf("e%d", i+1), "--data-dir", filepath.Join(dir, fmt.Sprintf("e%d", i+1)),
 			"--listen-client-urls", "https://"+clients[i], "--advertise-client-urls", "https://"+clients[i],
 			"--listen-peer-urls", "https://"+peers[i], "--initial-advertise-peer-urls", "https://"+peers[i],
 			"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", "new",
-			"--cert-file", pki.cert, "--key-file", pki.key, "--trusted-ca-file", pki.ca, "--client-cert-auth",
-			"--peer-cert-file", pki.cert, "--peer-key-file", pki.key, "--peer-trusted-ca-file", pki.ca,
+			"--cert-file", pki.Cert, "--key-file", pki.Key, "--trusted-ca-file", pki.CA, "--client-cert-auth",
+			"--peer-cert-file", pki.Cert, "--peer-key-file", pki.Key, "--peer-trusted-ca-file", pki.CA,
 			"--peer-client-cert-auth",
 			"--quota-backend-bytes", "8589934592", "--logger", "zap")
 		if err != nil {
 			return nil, err
 		}
 	}
-	creds := credentials.NewTLS(pki.client())
+	creds := credentials.NewTLS(pki.Client())
 	leader, err := etcdLeader(ctx, clients, creds)
 	if err != nil {
 		return nil, err
 	}
-	e.system = system{name: etcdName, version: version, put: e.put, read: e.read, pids: leaderFirst(e.procs.pids(),
+	e.system = system{name: etcdName, version: version, put: e.put, read: e.read, pids: leaderFirst(e.procs.PIDs(),
 		slices.Index(clients, leader))}
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader, grpc.WithTransportCredentials(creds))
@@ -141,7 +141,7 @@ func (e *etcdCluster) Close() {
 	for _, c := range e.conns {
 		c.Close()
 	}
-	e.procs.kill()
+	e.procs.Kill()
 }
 
 // Field numbers in etcd's rpc.proto. The benchmark needs only three calls, so it encodes them
@@ -191,19 +191,4 @@ func (m wireMessage) uint(number protowire.Number) uint64 {
 func (m wireMessage) message(number protowire.Number) wireMessage {
 	value, _ := protowire.ConsumeBytes(m.field(number))
 	return value
-}
-
-func freePort() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		panic(err) // the benchmark cannot run without a free port
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
-func pool(pem []byte) *x509.CertPool {
-	p := x509.NewCertPool()
-	p.AppendCertsFromPEM(pem)
-	return p
 }

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
-	"debug/buildinfo"
 	"fmt"
-	"path/filepath"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
@@ -14,6 +12,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/bench/internal/baseline"
+	"github.com/hizo/hizo/chaos/bench/internal/harness"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
@@ -53,14 +53,14 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 		pids = append(pids, n.PID())
 	}
 	h.system = system{
-		name: name, version: fmt.Sprintf("%s (%s, %s)", name, commitOf(program), status.GetSealKind()),
+		name: name, version: fmt.Sprintf("%s (%s, %s)", name, harness.CommitOf(program), status.GetSealKind()),
 		put: h.put, read: h.reveal, pids: leaderFirst(pids, leader.Number-1),
 	}
 	if name != hizoBefore {
 		h.http = h.httpOperations(leader.ClientAddr(), c.CA)
 	}
 	creds := credentials.NewTLS(&tls.Config{
-		RootCAs: pool(c.CA), ServerName: hizov1.ServerName, MinVersion: tls.VersionTLS13,
+		RootCAs: baseline.Pool(c.CA), ServerName: hizov1.ServerName, MinVersion: tls.VersionTLS13,
 	})
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader.ClientAddr(), grpc.WithTransportCredentials(creds))
@@ -80,19 +80,6 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 		}
 	}
 	return h, nil
-}
-
-// commitOf returns the commit that a program was built from, or the program's file name if it does
-// not report a commit.
-func commitOf(program string) string {
-	if info, err := buildinfo.ReadFile(program); err == nil {
-		for _, s := range info.Settings {
-			if s.Key == "vcs.revision" {
-				return s.Value[:7]
-			}
-		}
-	}
-	return filepath.Base(program)
 }
 
 func (h *hizoCluster) auth(ctx context.Context) context.Context {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/bench/internal/baseline"
 )
 
 // httpReads names the HTTP read operations, in the order of the report. "json" is a Reveal call in
@@ -24,7 +25,7 @@ func (h *hizoCluster) httpOperations(leader string, ca []byte) map[string]operat
 		var transports []*http.Transport
 		for range connections {
 			t := &http.Transport{TLSClientConfig: &tls.Config{
-				RootCAs: pool(ca), ServerName: hizov1.ServerName,
+				RootCAs: baseline.Pool(ca), ServerName: hizov1.ServerName,
 			}, MaxIdleConnsPerHost: 1024}
 			t.ForceAttemptHTTP2 = version == "2"
 			transports = append(transports, t)

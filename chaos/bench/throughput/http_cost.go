@@ -87,7 +87,7 @@ func aggregate(samples []measurement) (all measurement) {
 func (r *report) costMarkdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b,
-		"\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
+		"\n### Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
 		r.o.rounds, costSlices, r.o.slice)
 	r.writeAims(&b, httpAims)
 	return b.String()

@@ -30,8 +30,8 @@ func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
-// aim is a performance target: a bound on the ratio of Hizo's result to a baseline's. Only one of
-// the `least` and `most` fields is set.
+// aim is a performance target: a lower bound (`least`) or an upper bound (`most`) on the ratio of
+// Hizo's result to a baseline result.
 type aim struct {
 	text        string
 	op          string // the Hizo operation to measure; empty means the same as base.op
@@ -87,7 +87,7 @@ func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("# Speed, side by side\n\nThis page compares Hizo with systems that people would use instead. `make bench SCENARIO=throughput` measures them and writes this page. [performance.md](performance.md) explains the figures.\n\n")
+	b.WriteString("## Reveals and puts\n\nThese are single requests on open connections. `make bench SCENARIO=throughput` measures them and writes this section. [performance.md](performance.md) explains the figures.\n\n")
 	fmt.Fprintf(&b, "- **When and where**: %s; %d CPUs, %s.\n", time.Now().UTC().Format(time.DateOnly),
 		runtime.NumCPU(), runtime.Version())
 	fmt.Fprintf(&b,
@@ -98,7 +98,7 @@ func (r *report) markdown() string {
 		r.o.rounds, r.o.duration)
 	b.WriteString("- **What a read is**: Hizo first commits an audit record on the disks of a majority. etcd asks the other nodes once and writes nothing. OpenBao and Vault write an audit log to a file of the leader.\n")
 	b.WriteString("- **Hizo over HTTP**: `json` is a reveal as JSON, and `kv` a read by Vault's API. The digit is the version of HTTP. With HTTP/1.1 each client has its own connection. OpenBao and Vault are read over HTTP/2.\n")
-	b.WriteString("\n## Aims\n")
+	b.WriteString("\n### Aims\n")
 	r.writeAims(&b, aims)
 	b.WriteString(r.httpCost)
 	r.writeCells(&b)
@@ -128,7 +128,7 @@ func (r *report) writeAims(b *strings.Builder, aims []aim) {
 }
 
 func (r *report) writeCells(b *strings.Builder) {
-	b.WriteString("\n## All figures\n\nCPU time is for one request. Memory is that of the largest node after the measurement, without mapped files.\n\n" +
+	b.WriteString("\n### All figures\n\nCPU time is for one request. Memory is that of the largest node after the measurement, without mapped files.\n\n" +
 		"| clients | operation | system | requests/s | p50, ms | p99, ms | leader, µs | a follower, µs | clients, µs | memory, MB |\n|---:|---|---|---:|---:|---:|---:|---:|---:|---:|\n")
 	for _, n := range r.o.clients {
 		for _, op := range r.o.ops {

@@ -32,10 +32,9 @@ type Config struct {
 	Region   string
 	Bucket   string
 	Prefix   string // prepended to all object names, for example "hizo/"
-	// Credentials names a file of mode 0600 in the format of AWS's shared credentials file: a
-	// section [default] with aws_access_key_id, aws_secret_access_key and, if there is one,
-	// aws_session_token. The file is read for each backup, so a new credential takes effect without
-	// a restart.
+	// Credentials is the path of an AWS shared credentials file, which must have mode 0600. Its
+	// [default] section holds aws_access_key_id, aws_secret_access_key and optionally
+	// aws_session_token. The file is reread for each backup, so changes need no restart.
 	Credentials string
 	CA          string // PEM file with the CA of the S3 server; if empty, the system's CAs are used
 	// HostStyle puts the name of the bucket into the host name instead of the path.
@@ -115,9 +114,8 @@ func (b *Bucket) describeError(what string, err error) error {
 	return DescribeError(b.String(), what, err)
 }
 
-// DescribeError converts an error of the S3 client to one that is safe to show. From the store's
-// response it keeps only the error code, because the rest is untrusted text. It returns nil if err
-// is nil.
+// DescribeError converts an S3 client error to an error that is safe to show. It keeps the server's
+// error code, but drops the untrusted message text. It returns nil if err is nil.
 func DescribeError(bucket, what string, err error) error {
 	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err

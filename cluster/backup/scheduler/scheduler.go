@@ -1,10 +1,9 @@
 // Package scheduler creates backups on request, and on a schedule while its node is the leader. It
 // stores them in one destination, reads each one back to verify it, and removes old ones.
 //
-// The time of the newest backup is replicated (fsm.Backup), so a new leader knows it. The file
-// itself exists only in the destination of the node that created it. Prefer a destination that all
-// nodes share, such as a bucket or a network mount. A crash can leave a temporary file behind, but
-// never a partial file under a backup's name.
+// Each backup file exists only in the destination of the node that created it. Prefer a destination
+// that all nodes share, such as a bucket or a network mount. A crash can leave a temporary file
+// behind, but never a partial backup.
 package scheduler
 
 import (
@@ -232,9 +231,8 @@ func (s *Scheduler) readHeader(ctx context.Context, name string) (backup.Header,
 // prune removes expired backups, and writes an audit record before each removal. It never removes
 // the backup that was just created, or a file whose name or header belongs to another cluster.
 //
-// It also keeps backups that were created before this cluster was restored. A cluster restored for
-// a disaster recovery test has the same ID and bucket as the production cluster, and must not
-// delete the production backups.
+// prune also keeps backups from before this cluster was restored. Otherwise a copy restored for a
+// disaster recovery test, with the same cluster ID and bucket, would delete the production backups.
 func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) error {
 	if s.cfg.Keep <= 0 && s.cfg.KeepFor <= 0 {
 		return nil

@@ -66,9 +66,9 @@ func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Check
 }
 
 // ChainTo returns the chain of checkpoints that an offline verifier follows to reach the given
-// checkpoint. The chain starts at the first audit record, or at the last restore from a backup.
-// Each link is a checkpoint at which the set of signers changed, together with the records that
-// changed it.
+// checkpoint. The chain starts at the first audit record, or at the last restore from a backup. It
+// has one link for each change of the signers. A link holds a checkpoint and the audit records of
+// the change.
 func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	cl, _ := store.Cluster()
 	first := uint64(0)
@@ -129,9 +129,9 @@ func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
 	return backup.Leaf{Leaf: leaf, Seq: seq, Path: hashesToBytes(path)}, err
 }
 
-// signaturesOf returns the signatures of checkpoint cp, each with a short hash that identifies the
-// signer's key. It looks for the keys among the members at cp and at the previous checkpoint. The
-// `before` argument is the log size at the previous checkpoint.
+// signaturesOf returns the signatures of checkpoint cp, each with a short hash of the signer's key.
+// It looks for signers among the members at cp and at the previous checkpoint, whose log size is
+// `before`.
 func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()

@@ -51,10 +51,9 @@ type Manager struct {
 
 	requestedSize atomic.Uint64 // audit log size that a waiting backup needs the next checkpoint to cover
 
-	// head is the last checkpoint that this node signed. It is stored in its own file, outside the
-	// replicated state and its snapshots. So even if an attacker rolls back the replicated state,
-	// this node does not sign a conflicting history. The file is written before signing, and a
-	// crash between the two steps is harmless.
+	// head is the last checkpoint that this node signed. It is stored in its own file, so that an
+	// attacker who rolls back the replicated state cannot make this node sign a conflicting
+	// history. The file is written before the checkpoint is signed.
 	mu      sync.Mutex // serializes signing; guards the fields below
 	head    replica.SealedFile[head]
 	checked uint64 // audit log size up to which checkHeadRollback has already checked the checkpoints
@@ -124,13 +123,12 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 	return signature, nil
 }
 
-// checkHeadRollback detects a rollback of the head file, which stores the last checkpoint that this
-// node signed. It returns an error if the replicated state contains a newer checkpoint with this
-// node's signature. The file was then deleted or replaced by an old copy, which could let the node
-// sign a conflicting history.
+// checkHeadRollback detects whether the head file, which stores the last checkpoint that this node
+// signed, was deleted or replaced by an old copy. It returns an error if the replicated state
+// contains a newer checkpoint with this node's signature.
 //
-// Checkpoints from before the node last joined are skipped. The node rejoined with an empty data
-// directory, so its head file cannot reflect them, and scanning years of checkpoints would be slow.
+// Checkpoints from before the node last joined are skipped, because a node joins with an empty data
+// directory and so without a head file.
 func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 	me, ok := cm.store.Member(cm.cfg.ID)
 	if !ok {
@@ -208,8 +206,8 @@ func (cm *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
 // the change.
 //
 // A checkpoint must be signed by a majority of the current signers, and by a majority of the
-// signers of the previous checkpoint. The second majority lets an offline verifier that trusts the
-// previous checkpoint trust the new one.
+// previous checkpoint's signers. An offline verifier that trusts the previous signers can then
+// trust the new checkpoint.
 func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 	var last time.Time
 	cm.replica.Reconcile(ctx, func() error {
@@ -265,9 +263,8 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 // signers of the last checkpoint (the `before` argument) and the current signers (the `now`
 // argument). A majority of each set must sign.
 //
-// If most of the previous signers have been removed, a majority of the current signers is enough,
-// so that checkpoints do not stop. An offline verifier can continue past that point only with an
-// updated trust file.
+// If most of the previous signers have been removed, a majority of the current signers is enough.
+// To accept such a checkpoint, an offline verifier needs an updated list of trusted signers.
 func (cm *Manager) CollectSignatures(
 	ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer,
 ) ([]fsm.Signature, error) {

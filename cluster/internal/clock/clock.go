@@ -46,8 +46,10 @@ type Monitor struct {
 
 	signFailures rate.Sometimes // limits how often a failure to sign a clock reading is logged
 
-	offset    atomic.Int64 // the value that the Offset method returns, in milliseconds
-	confirmed atomic.Int64 // result of the wallOffset method when a majority last confirmed this node's clock
+	offset atomic.Int64 // the value that the Offset method returns, in milliseconds
+	// confirmed is the result of wallOffset at the last time that a majority of the voters agreed
+	// with this node's clock.
+	confirmed atomic.Int64
 }
 
 // NewMonitor returns the clock monitor of a replica.
@@ -86,10 +88,10 @@ func (mon *Monitor) stepped(now int64) bool {
 
 // Read returns a signed reading of this node's clock.
 //
-// A reading that is meant to move cluster time must be tied to one version of the replicated state,
-// which the `state` argument identifies (see fsm.Store.ClockState). If that argument is set, the
-// signature covers it too. Read then first waits, for up to ReadTimeout, until this node has the
-// same version. This keeps a leader from collecting readings in advance for use with a later state.
+// The optional `state` argument identifies a version of the replicated state (see
+// fsm.Store.ClockState). Read waits up to ReadTimeout for this node to reach that version, and
+// signs the version along with the time. A leader therefore cannot save readings and replay them
+// later.
 func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
@@ -168,8 +170,8 @@ func abs(n int64) int64 { return max(n, -n) }
 // confirmed the local clock, so that a dead voter does not delay a failover. Otherwise it returns
 // the readings that arrive within ReadTimeout. See Read for the `state` argument.
 func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, error) {
-	// Record how the wall clock is set before the comparison starts. If the clock jumps during the
-	// comparison, only this earlier setting counts as confirmed.
+	// Measure the wall clock's offset before the comparison starts, so that a clock jump during the
+	// comparison does not count as confirmed.
 	setting := mon.wallOffset(mon.cfg.Clock().UnixMilli())
 	cl, ok := mon.store.Cluster()
 	if !ok { // an uninitialized node has no peers
@@ -240,10 +242,9 @@ func (mon *Monitor) collectProof(ctx context.Context) (Comparison, error) {
 	return c, err
 }
 
-// CorrectTime sets cluster time back to the time on which a majority of the voters' clocks agrees.
-// The correction is committed in a log entry of its own, whose timestamp is still the old, wrong
-// cluster time. CorrectTime returns replica.ErrClockSkew if no majority agrees with the local
-// clock.
+// CorrectTime sets cluster time back to the time on which a majority of the voters agrees. The
+// correction is committed in a separate Raft log entry, which still has the uncorrected timestamp.
+// CorrectTime returns replica.ErrClockSkew if no majority agrees with the local clock.
 func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if !mon.replica.IsLeader() {
 		return fsm.Result{}, &replica.NotLeaderError{Leader: mon.replica.Leader()}
@@ -268,9 +269,9 @@ func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Resul
 	return result, err
 }
 
-// Task runs on the leader. It blocks proposals until a majority has confirmed the leader's clock,
-// and it advances cluster time. After a long outage, it moves cluster time forward in one jump,
-// which signed clock readings from a majority authorize.
+// Task advances cluster time on the leader. It blocks proposals until a majority of the voters has
+// confirmed the leader's clock. After a long outage, it collects signed clock readings from a
+// majority and moves cluster time forward in one jump.
 type Task struct {
 	monitor  *Monitor
 	proposer *replica.Proposer
@@ -295,8 +296,7 @@ func (t *Task) requestCheck() {
 
 // Open checks the local clock until a majority confirms it, and then lets the proposer accept
 // records. While the clock is wrong, the leader rejects records and tries to transfer leadership.
-// If the state machine rejects a jump of cluster time, Open retries with backoff, because each
-// rejection adds an audit record. Open fails only if ctx is done.
+// Open retries failures, and returns an error only if ctx is done.
 func (t *Task) Open(ctx context.Context) error {
 	const first, maxWait = 200 * time.Millisecond, 30 * time.Second
 	rejected := first
@@ -403,11 +403,11 @@ func (t *Task) Run(ctx context.Context) {
 	}
 }
 
-// tick advances cluster time by proposing a Tick record. If the local clock is more than
-// fsm.MaxClockStep ahead of cluster time, the proposer holds that record and asks this task to
-// check the clock. That happens, for example, after all machines were suspended. To avoid a
-// deadlock, tick serves such requests while it waits for the commit. An error means that the
-// leader's term is over.
+// tick advances cluster time by proposing a Tick record. It returns an error if the leader's term
+// is over.
+//
+// While waiting for the commit, tick also runs any requested clock check. This prevents a deadlock:
+// after a large clock jump, the proposer holds the Tick record until the clock has been checked.
 func (t *Task) tick(ctx context.Context) error {
 	done := make(chan error, 1)
 	go func() {

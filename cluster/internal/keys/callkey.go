@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// callKeys holds single-use HPKE key pairs. Each pair is generated for one member, which uses the
-// public key to encrypt a Shamir share or the root key in its next RPC to this node.
+// callKeys holds this node's single-use HPKE key pairs. Another member requests a public key, and
+// uses it to encrypt the Shamir share or root key that it sends in its next RPC.
 type callKeys struct {
 	mu   sync.Mutex // guards keys
 	keys map[string]callKey

@@ -26,10 +26,9 @@ import (
 // node they connect to.
 const ServerName = "cluster.hizo.internal"
 
-// Certificate lifetimes. A node's certificate is renewed halfway through its lifetime, so it always
-// has at least a year left. A cluster can therefore stay powered off for a year. If the
-// certificates expired meanwhile, key holders could not connect to unseal the cluster, and a sealed
-// cluster cannot renew certificates.
+// Certificate lifetimes. A node's certificate is renewed when it has a year left, so a cluster can
+// stay powered off for a year. Once the certificates have expired, key holders cannot connect to
+// unseal the cluster.
 const (
 	caValidity   = 20 * 365 * 24 * time.Hour
 	nodeValidity = 2 * 365 * 24 * time.Hour
@@ -155,9 +154,9 @@ func (km *Manager) SignByCA(statement []byte) ([]byte, error) {
 // ErrCSR means that a certificate request cannot be signed.
 var ErrCSR = errors.New("not a usable certificate request")
 
-// IssueClientCertificate issues a certificate for a PKCS#10 request in PEM or DER. It uses only the
-// request's public key, and returns ErrCSR if the request is invalid. It also returns a record for
-// the caller to authorize and commit. The cluster accepts the certificate only after that commit.
+// IssueClientCertificate issues a certificate for the public key in a PKCS#10 request (PEM or DER).
+// It returns ErrCSR if the request is invalid. The cluster accepts the certificate only after the
+// caller has authorized and committed the returned fsm.Certificate.
 func (km *Manager) IssueClientCertificate(
 	principal string, request []byte, ttl time.Duration,
 ) ([]byte, fsm.Certificate, error) {
@@ -208,10 +207,9 @@ func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, 
 	return SignNodeCertificates(ring, cl.CA, m, serving, km.cfg.ClientNames, km.replica.Now())
 }
 
-// SignNodeCertificates returns two PEM certificates for a member. The first is for the member's
-// serving key, which is its usual TLS key and is passed in PKIX form. The second is for its
-// identity key. If the node loses its serving key file, key holders can still connect with the
-// second certificate and unseal the node.
+// SignNodeCertificates returns two PEM certificates for a member. The first is for its usual TLS
+// key (the `serving` argument, in PKIX form). The second is for its identity key, so that key
+// holders can still connect and unseal the node if the TLS key file is lost.
 func SignNodeCertificates(
 	ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time,
 ) (list []byte, _ error) {
@@ -280,7 +278,7 @@ func isDNSName(s string) bool {
 }
 
 // needsCertificate reports whether a member's certificate is missing, is past half of its lifetime,
-// or was issued before a pending certificate rotation was requested.
+// or is older than a pending request to rotate the certificates.
 func (km *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	if err != nil {
@@ -292,7 +290,7 @@ func (km *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
 	return now.After(cert.NotBefore.Add(nodeValidity/2)) || now.Before(cert.NotBefore)
 }
 
-// issuedSince reports whether a member's certificate was issued at or after ms, in Unix
+// issuedSince reports whether a member's certificate was issued at or after the given time, in Unix
 // milliseconds. Certificate times have a resolution of one second.
 func issuedSince(m fsm.Member, ms int64) bool {
 	cert, err := ParseCertificate(m.ClientCert)

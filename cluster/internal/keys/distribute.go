@@ -15,8 +15,8 @@ import (
 )
 
 // DistributeRootKey sends the root key to every trusted member that is sealed. It runs after key
-// holders have unsealed this node. Members cannot request the root key themselves. If they could,
-// an attacker would need only one stolen node to obtain it, instead of a quorum of shares.
+// holders have unsealed this node. The key is pushed, never requested, so that an attacker cannot
+// use a stolen node to ask for it.
 func (km *Manager) DistributeRootKey(ctx context.Context) {
 	cl, _ := km.store.Cluster()
 	var wg sync.WaitGroup

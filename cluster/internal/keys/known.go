@@ -13,15 +13,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// knownMembers lists the members to which this node may send its share of the root key while it is
-// sealed. A sealed node cannot trust the member records in its own state: the disk may have been
-// tampered with, and the node lacks the key to verify their MACs. So while the node is unsealed, it
-// saves the members with valid MACs in a file that its seal device encrypts and authenticates.
+// knownMembers lists the members to which this node, while sealed, may send its share of the root
+// key. A sealed node cannot verify the MACs of member records. The list is therefore saved while
+// the node is unsealed, in a file that the seal device encrypts and authenticates.
 //
-// A sealed node can also receive a share of a new deal (a set of Shamir shares). The leader sends
-// its member list along with the share, and the node trusts that list for this deal only. Trusting
-// the leader here is safe, because the leader generated the deal and already knows all of its
-// shares.
+// When the leader sends a sealed node a share from a new set of Shamir shares, it includes its own
+// member list. The node trusts that list only for that set. This is safe because the leader
+// generated the set and already knows every share in it.
 type knownMembers struct {
 	mu   sync.Mutex // guards file
 	file replica.SealedFile[knownFile]
@@ -48,8 +46,8 @@ func (k knownMember) equal(o knownMember) bool {
 var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w",
 	replica.ErrNotAllowed)
 
-// checkAllowed returns an error unless this node, while sealed, is allowed to send member m its
-// share of the given deal (set of Shamir shares).
+// checkAllowed returns an error unless this sealed node is allowed to send its Shamir share to
+// member m. The `deal` argument identifies the set of shares.
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

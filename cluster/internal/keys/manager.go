@@ -37,8 +37,8 @@ type Manager struct {
 	Serving *ServingKeys
 }
 
-// CommitFunc commits a record about this node through the current leader. It returns the record's
-// Raft log index once this node has applied the record and found it in its own log.
+// CommitFunc commits a record about this node through the current leader. It waits until this node
+// has applied the record, and returns the record's Raft log index.
 type CommitFunc func(ctx context.Context, cmd fsm.Command) (index uint64, err error)
 
 // NewManager opens the share files and the serving keys of a node. The manager starts sealed.
@@ -179,8 +179,8 @@ func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyri
 	return ring, nil
 }
 
-// verifyCluster verifies the MAC of the cluster record. That record lists the key holders, and the
-// public key under which the root key is stored for them.
+// verifyCluster verifies the MAC of the cluster record. The MAC protects the list of key holders
+// and the public key that encrypts their copy of the root key.
 func verifyCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
 	if err := replica.VerifyMAC(ring, cl, cl, cl.MAC); err != nil {
 		return fmt.Errorf("the cluster record: %w", err)

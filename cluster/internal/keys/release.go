@@ -20,10 +20,11 @@ const ReleaseNonceSize = 16
 // ReleaseShare returns this node's share of a deal (a set of Shamir shares) to the requesting
 // member, encrypted to the given HPKE public key.
 //
-// Every release must be audited. The share is returned only after this node has found the committed
-// audit record in its own log, because a compromised leader could falsely report a commit. The
-// state machine rejects that record if the member is unknown, unapproved or quarantined, or if the
-// cluster is sealed. This node also runs its own checks on the member, before and after the commit.
+// Every release is audited. This node returns the share only after it has found the audit record in
+// its own log, because a compromised leader could falsely report a commit.
+//
+// The state machine rejects the release if the member is unknown, unapproved or quarantined, or if
+// the cluster is sealed. This node also runs its own checks, before and after the commit.
 func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
 	if err := hybrid.CheckPublic(public); err != nil {
 		return nil, err
@@ -45,8 +46,8 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 		return nil, err
 	}
 	defer share.Wipe()
-	// for an untrusted member, skip this check so that the commit below denies and audits the
-	// request
+	// The request of an untrusted member goes straight to the commit below, which denies and audits
+	// it.
 	if replica.IsTrusted(to) {
 		if err := km.authorizeRelease(ctx, to, number); err != nil {
 			return nil, err
@@ -69,7 +70,7 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 }
 
 // waitForDeal waits up to two seconds for a deal (a set of Shamir shares) to become current on this
-// node. The requesting member may have applied the deal's commit record before this node.
+// node, which may lag behind the member that requests a share.
 func (km *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -96,9 +97,9 @@ func dealReplacedError(number uint64, cl fsm.Cluster) error {
 	return fmt.Errorf("deal %d was replaced by deal %d", number, cl.Deal)
 }
 
-// authorizeRelease checks that this node may send its Shamir share to the given member. It does not
-// rely on the leader. It uses only this node's state, and MACs that this node verifies now or
-// verified while it was unsealed.
+// authorizeRelease checks that this node is allowed to send its Shamir share to the given member.
+// It uses only local state, because the leader could be compromised. An unsealed node verifies the
+// member's MAC. A sealed node consults its saved list of verified members.
 func (km *Manager) authorizeRelease(ctx context.Context, to fsm.Member, number uint64) error {
 	cl, _ := km.store.Cluster()
 	m, ok := km.store.Member(to.ID)

@@ -38,9 +38,9 @@ const (
 	maxShareCheckInterval = 5 * time.Minute // maximum backoff of the share check while a share is missing
 )
 
-// shareCheckBackoff schedules the leader's checks for members that lack their Shamir share. Each
-// check that finds such a member triggers a reshare. The backoff keeps that from happening every
-// two seconds when a member cannot store its share, for example because its HSM is full.
+// shareCheckBackoff spaces out the leader's checks for members that lack their Shamir share. A
+// missing share triggers a reshare. Without the backoff, a member that cannot store its share
+// (because its HSM is full, for example) would cause a reshare every two seconds.
 type shareCheckBackoff struct {
 	next  time.Time
 	pause time.Duration
@@ -82,7 +82,8 @@ func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ReshareP
 	switch n := len(p.holders); {
 	case cl.Development && n >= 1, // in a development cluster, a single node may hold the only share
 		n >= MinVoters,
-		// a cluster that shrank to two voters keeps auto-unseal, which then needs both voters
+		// A cluster that shrank to two voters can still unseal automatically, but only with both
+		// voters' shares.
 		n == MinVoters-1 && cl.Deal != 0:
 		p.threshold = len(voters)/2 + 1
 	default:
@@ -181,10 +182,8 @@ func (d *dealer) recordOutcome(err error) error {
 	return err
 }
 
-// promotionPending reports whether a member is about to become a voter, as the surviving members
-// are after a recovery from quorum loss. A root key rotation must wait until that member can be
-// given a Shamir share. If the key were rotated sooner, the member could not obtain the new key,
-// and key holders would have to unseal it.
+// promotionPending reports whether a member is about to become a voter. A root key rotation waits
+// for such promotions, because only voters get Shamir shares of the new key.
 func promotionPending(members []fsm.Member, voters []string) bool {
 	return slices.ContainsFunc(members, func(m fsm.Member) bool {
 		return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID)
@@ -204,8 +203,8 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 			return err == nil && !slices.Contains(held, cl.Deal)
 		}
 		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
-		// Count the share as missing only if the member has caught up with the log entry that
-		// committed these shares.
+		// A member that has not yet applied the commit of these shares does not count as missing
+		// its share.
 		return err == nil && status.Applied >= deal.Changed && !slices.Contains(status.Deals, cl.Deal)
 	})
 	var lacking []string
@@ -279,9 +278,9 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	return nil
 }
 
-// ProofsNeeded returns how many of n members must prove that they can read their share before a new
-// set of shares is committed: at least a quorum, and one more than the threshold if n allows.
-// Losing one node then still leaves enough shares.
+// ProofsNeeded returns how many of the n members must prove that they can read their new Shamir
+// share before the shares are committed. The result is at least a majority. Where possible it
+// exceeds the threshold, so that the cluster can lose a node and still unseal.
 func ProofsNeeded(n, threshold int) int { return max(n/2+1, min(n, threshold+1)) }
 
 func wrapRoot(
@@ -367,10 +366,9 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	return aad.AppendString(b, node)
 }
 
-// retireOldDeals commits the record that makes the members destroy their shares of older deals
-// (sets of Shamir shares). It first waits until every member that confirmed its new share has
-// applied the record that made the new deal current. Otherwise a member could restart, still
-// consider the older deal current, and find its shares destroyed.
+// retireOldDeals tells the members, through the Raft log, to destroy their old Shamir shares. It
+// first waits until every member that confirmed a new share has applied the commit of the new
+// shares. Otherwise a restarting member could need old shares that no longer exist.
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {

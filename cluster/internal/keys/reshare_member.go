@@ -75,9 +75,8 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 	if i := int(share.Index) - 1; i >= len(stored.Members) || stored.Members[i] != km.cfg.ID {
 		return nil, fmt.Errorf("share %d belongs to another member: %w", share.Index, replica.ErrNotAllowed)
 	}
-	// Save the list of members to which this node may release the share, because it needs that list
-	// if it restarts sealed. The list must be on disk before the node confirms that it holds the
-	// share.
+	// Save the list of members that may request the share. This node needs the list after a
+	// restart, so it must be on disk before the node confirms that it holds the share.
 	err = km.saveVerifiedMembers(ctx)
 	if errors.Is(err, replica.ErrSealed) {
 		err = km.known.storeDealerList(ctx, cl, req.Deal, known)
@@ -117,8 +116,7 @@ func decodeSharePayload(b []byte) (share shares.Share, known []knownMember, err 
 }
 
 // RetireShares destroys this node's shares of deals (sets of Shamir shares) that were aborted or
-// retired. It keeps a share whose deal is current, pending, replaced but not yet retired, or not
-// yet applied on this node.
+// retired. It keeps all other shares, including those of deals that this node has not applied yet.
 func (km *Manager) RetireShares() {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -146,10 +144,9 @@ func (km *Manager) RetireShares() {
 	km.sweepShares(cl)
 }
 
-// sweepShares destroys HSM keys that were created to encrypt a Shamir share whose file does not
-// exist. It runs once per deal (set of shares), after that deal has replaced all earlier deals. It
-// also requires that this node can read its current share. Otherwise the files might be missing
-// only because the disk is not mounted.
+// sweepShares destroys HSM keys that are left over from deleted share files. It runs once per
+// reshare, after all earlier shares have been retired. It does nothing if this node cannot read its
+// current share, because the disk with the share files may just not be mounted.
 func (km *Manager) sweepShares(cl fsm.Cluster) {
 	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || km.Shares.swept == cl.Deal {
 		return

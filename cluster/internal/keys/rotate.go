@@ -20,9 +20,8 @@ const rotationCheckInterval = time.Second
 const (
 	rewrapBatchSize = fsm.MaxRewraps // maximum data keys per rewrap record
 	rewrapBytes     = 128 << 10      // maximum bytes per rewrap record
-	// retireAfter is how long an old generation of a vault's key is kept after it has stopped
-	// wrapping any data key. A read of a secret that is still in progress may need the old
-	// generation.
+	// retireAfter is how long an old generation of a vault's key is kept once it is unused. Reads
+	// that are still in progress may need it.
 	retireAfter = 5 * time.Second
 	// rewrapRetryInterval is the wait before retrying a vault whose remaining data keys could not
 	// be unwrapped.
@@ -30,12 +29,13 @@ const (
 )
 
 // rotator rotates the cluster's own keys during one leader term. It starts scheduled rotations and
-// rotates vault keys. After a vault's key is rotated, it rewraps the vault's data keys, which means
-// encrypting them with the new key. The secret values, which the data keys encrypt, are never
-// re-encrypted.
+// rotates vault keys.
 //
-// Other rotations happen elsewhere: the dealer type rotates the root key and the node shares, and
-// package membership renews certificates.
+// A vault key encrypts data keys, which in turn encrypt the secret values. After rotating a vault
+// key, the rotator re-encrypts (rewraps) only the data keys.
+//
+// The root key and the nodes' shares are rotated by the `dealer` type instead, and certificates are
+// renewed by the membership package.
 //
 // The replicated state records which rotations are due. The fields here are only an optimization,
 // and a new leader starts without them.
@@ -96,8 +96,8 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// CheckRotatable returns an error if the keys that the subject argument names cannot be rotated
-// now. The state machine repeats this check when it applies the rotation.
+// CheckRotatable returns an error if the named key cannot be rotated now. The state machine repeats
+// this check when it applies the rotation.
 func (km *Manager) CheckRotatable(subject string) error {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -270,8 +270,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		bind := envelope.Bind{Cluster: cl.ID, Vault: v.Name, Path: stale.Path, Version: uint64(stale.Version)}
 		moved, err := envelope.Rewrap(ring, bind, envelope.Sealed(stale.Data), v.Generation)
 		if err != nil {
-			// Skipping this data key loses nothing. It stays wrapped by the old generation of the
-			// vault's key, and a generation that is in use is not deleted.
+			// Skip this data key. It remains readable, because the old generation of the vault's
+			// key is not deleted while a data key uses it.
 			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name,
 				stale.Data.Generation, err)
 			continue
@@ -300,8 +300,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 	return failed
 }
 
-// retireGeneration deletes an unused key generation. Other nodes drop their in-memory copy at their
-// next start or root key rotation.
+// retireGeneration deletes an unused generation of a key. Other nodes keep that generation in
+// memory until they restart or the root key is rotated.
 func (r *rotator) retireGeneration(ctx context.Context, k fsm.WrappedKey) error {
 	_, err := r.term.Propose(ctx, &fsm.KeyRetire{Purpose: k.Purpose, Generation: k.Generation}, fsm.Audit{
 		Action: "keys.retire", Resource: k.Purpose, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d",

@@ -15,10 +15,9 @@ import (
 
 // rootRotation is a new root key that has not been committed yet.
 //
-// Resharing alone does not invalidate old Shamir shares. Together with an old log or backup, enough
-// old shares can always recover the root key that they were created for. So the root key is rotated
-// when a member that holds a share is removed, and when the share threshold increases. A single
-// record commits the new root key, its deal (set of shares) and new vault keys.
+// Issuing new Shamir shares is not always enough, because the old shares can still recover the root
+// key from an old log or backup. The root key itself is therefore rotated when a member that holds
+// a share is removed, and when the share threshold increases.
 type rootRotation struct {
 	root       keyring.Root
 	generation uint32
@@ -55,9 +54,8 @@ func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, thresho
 	}
 	for _, id := range deal.Members {
 		i := slices.IndexFunc(members, func(m fsm.Member) bool { return m.ID == id })
-		// Rotate if a share belongs to a removed member. Also rotate if it belongs to a demoted
-		// member and no new shares are planned (threshold 0), because nothing else would invalidate
-		// that share.
+		// The share of a removed member always forces a rotation. The share of a demoted member
+		// forces one only if no new shares will replace it (threshold 0).
 		if i < 0 || threshold == 0 && members[i].NonVoter {
 			return true
 		}
@@ -92,9 +90,8 @@ func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) er
 // If a key was added meanwhile, the state machine rejects the record, and the next reshare tries
 // again.
 //
-// The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, are rewrapped but
-// not replaced. Replacing them would mean rewriting every record that they protect. To read these
-// keys from an old log, an attacker needs the old root key, which takes a quorum of the old HSMs.
+// The audit key pair and the keys for MACs, fingerprints, passwords and the CA are only rewrapped.
+// Replacing them would mean rewriting every record that they protect.
 func (d *dealer) commitRoot(
 	ctx context.Context, cl fsm.Cluster, r *rootRotation, number uint64, provers []string,
 ) error {

@@ -33,9 +33,9 @@ const servingName = "serving-keys"
 //
 //	DataDir/serving-keys   JSON list of PKCS#8 keys, newest first, wrapped by the HSM (seal.WriteFile)
 //
-// The node offers its newest key to the leader, which issues a certificate for it. To renew the
-// certificate, the node offers a new key. A key is saved before it is offered, and the previous key
-// is kept, so a crash never leaves a certificate without its key.
+// The leader issues a certificate for the node's newest key. Each renewal uses a new key, which the
+// node saves before it requests the certificate. The previous key is kept too, so a crash never
+// leaves a certificate without its key.
 type ServingKeys struct {
 	seal seal.Seal
 	path string
@@ -49,9 +49,8 @@ type ServingKeys struct {
 	cert       *tls.Certificate
 }
 
-// OpenServingKeys loads the node's TLS keys, or generates a new key in memory if it cannot. It does
-// not write the key file yet. The node may have been started with another node's HSM by mistake,
-// and writing the file would then destroy the real keys.
+// OpenServingKeys loads the node's TLS keys. If they cannot be loaded, it generates a new key in
+// memory only. This keeps a node that was started with the wrong HSM from overwriting its key file.
 func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, error) {
 	s := &ServingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
 	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
@@ -148,8 +147,8 @@ func (s *ServingKeys) save(ctx context.Context, renew bool) error {
 	return nil
 }
 
-// SaveAndOffer saves the key and returns its PKIX public key. The first node of a cluster uses it
-// to issue its own certificate.
+// SaveAndOffer saves the newest serving key and returns its public key in PKIX form. A cluster's
+// first node calls SaveAndOffer before it issues its own certificate.
 func (s *ServingKeys) SaveAndOffer(ctx context.Context) ([]byte, error) {
 	err := s.save(ctx, false)
 	return s.Offer(), err
@@ -196,10 +195,12 @@ func (km *Manager) ServingKey() [32]byte {
 	return sha256.Sum256(publicOf(key))
 }
 
-// ClientCertificate returns the TLS certificate that this node presents to clients. That is the
-// first of the node's certificates for which it has the private key. Until the CA has issued a
-// certificate, the result is self-signed, and clients authenticate it by the key fingerprint in the
-// bootstrap file. ClientCertificate does not call the HSM.
+// ClientCertificate returns the TLS certificate that this node presents to clients. If the node has
+// several, it picks the first one whose private key it holds. ClientCertificate does not call the
+// HSM.
+//
+// Until the CA has issued a certificate, the result is self-signed. Clients then check it against
+// the key fingerprint in the bootstrap file.
 func (km *Manager) ClientCertificate() (*tls.Certificate, error) {
 	m, _ := km.store.Member(km.cfg.ID)
 	s := km.Serving

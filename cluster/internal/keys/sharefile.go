@@ -24,10 +24,9 @@ import (
 //
 //	DataDir/shares/<deal number>   format(1) deal(8) share wrapped by HSM key share-<deal in hex>
 //
-// A share file is written under a temporary name, synced and renamed, and the directory is synced.
-// The file is then read back and decrypted. A crash leaves either a complete file or no file. It
-// may also leave an HSM key without a file, which the sweep method destroys later. To destroy a
-// share, its HSM key is destroyed first, which makes the file undecryptable.
+// Share files are written atomically. A crash may leave an HSM key without a file, and the `sweep`
+// method destroys such keys later. To destroy a share, the node first destroys the HSM key, which
+// makes the file undecryptable.
 type ShareFiles struct {
 	dir  string
 	seal seal.Seal
@@ -36,8 +35,8 @@ type ShareFiles struct {
 
 	probeMu sync.Mutex            // guards probes
 	probes  map[uint64]shareProbe // cached results of canOpen
-	// number of the share set that was current when unused HSM keys were last destroyed; used only
-	// by RetireShares
+	// swept is the number of the share set that was current when `sweep` last ran. Only
+	// RetireShares uses this field.
 	swept uint64
 }
 
@@ -171,9 +170,8 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 	return deal, b[9:], nil
 }
 
-// Put stores a share, reads it back from disk through the HSM, and returns that copy. The caller
-// computes its proof of possession from the copy, so the proof shows that the stored share is
-// readable.
+// Put stores a share. It then reads the file back, decrypts it with the HSM and returns the result,
+// so that the caller can prove that the stored share is readable.
 func (f *ShareFiles) Put(
 	ctx context.Context, number uint64, deal shares.Deal, share shares.Share,
 ) (shares.Share, error) {

@@ -76,9 +76,9 @@ func (km *Manager) RunUnsealLoop() {
 	}
 }
 
-// unsealInputs identifies the versions of this node's member record and of the current Shamir
-// shares. Other nodes decide from these whether to send their shares, so a denied request is not
-// worth retrying until one of them changes.
+// unsealInputs holds the state that decides whether other nodes send this node their Shamir shares:
+// the version of this node's member record, and the number of the current share set. Retrying a
+// denied request is pointless until one of the two changes.
 type unsealInputs struct{ member, deal uint64 }
 
 // currentUnsealInputs returns the current unsealInputs, and whether this node is allowed to request
@@ -288,8 +288,8 @@ func (km *Manager) activateKeys(
 }
 
 // unsealedCommand returns the record that reports a node as unsealed. The record includes the
-// version of the cluster record that the node saw. This lets the state machine detect a delayed
-// unseal record, which must not undo a later `hizo cluster seal`.
+// current version of the cluster's state (cl.Changed), so that a delayed record cannot undo a later
+// `hizo cluster seal`.
 func unsealedCommand(by, node, method string, cl fsm.Cluster) fsm.Command {
 	return replica.NodeCommand(by, &fsm.Unsealed{
 		Node: node, Method: method, Changed: cl.Changed,

@@ -13,8 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// keyHolderShareTTL is how long the shares that key holders have entered stay in memory while more
-// shares are needed to unseal.
+// keyHolderShareTTL is how long an incomplete manual unseal keeps the entered shares in memory.
 const keyHolderShareTTL = 15 * time.Minute
 
 // keyHolderShares are the shares that key holders have entered at this node. They are kept only in

@@ -23,9 +23,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// JoinServer handles requests to join the cluster. The callers are unauthenticated: they have
-// proven only that they hold some private key. For each source network, the first few rejections
-// get their own audit records, and further rejections are only counted.
+// JoinServer handles requests to join the cluster. Its callers are unauthenticated. For each source
+// network, the first few rejections are audited individually, and further rejections are only
+// counted.
 type JoinServer struct {
 	peerpb.UnimplementedJoiningServer
 	manager    *Manager
@@ -98,9 +98,9 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 	return nil, err
 }
 
-// auditRejections commits one audit record that summarizes a number of rejected join attempts. The
-// source networks go into the record's encrypted part, which only users with the Auditor role can
-// read.
+// auditRejections commits one audit record that summarizes several rejected join attempts. The
+// source networks are encrypted in the record, so that only users with the Auditor role can read
+// them.
 func (s *JoinServer) auditRejections(
 	ctx context.Context, resource, detail string, count uint32, sources []string,
 ) error {
@@ -216,9 +216,8 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	}
 	if m, ok := mm.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
 		if slices.Contains(mm.replica.Voters(), req.Node) {
-			// A voter that has lost its log must not rejoin as a voter. Earlier commits counted on
-			// its copy of the log, so with an empty log it could help elect a leader that lacks
-			// committed records.
+			// A voter that has lost its log must not rejoin as a voter. With an empty log, it could
+			// help elect a leader that lacks committed records.
 			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node +
 				" before it joins again")
 		}
@@ -296,7 +295,8 @@ func (mm *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
 
 var errNodeName = errors.New("a node's name has 1 to 64 characters of a-z, 0-9, '-', '_' and '.', a letter or digit at both ends, no two dots in a row")
 
-// isNodeName duplicates the rule of api/name.Node, which this package must not import.
+// isNodeName reports whether s is a valid node name. It duplicates the check in api/name.Node,
+// because this package must not import api/name.
 func isNodeName(s string) bool {
 	alnum := func(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
 	if s == "" || len(s) > 64 || !alnum(s[0]) || !alnum(s[len(s)-1]) || strings.Contains(s, "..") {

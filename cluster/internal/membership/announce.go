@@ -62,8 +62,8 @@ func (mm *Manager) announce(ctx context.Context, m fsm.Member) {
 }
 
 // HandleAnnouncement commits a member's addresses and feature level if this node is the leader.
-// These fields are not covered by the member's MAC, because forging them grants no access: members
-// are authenticated by their keys.
+// These fields need no MAC: members are authenticated by their keys, so a forged address or level
+// grants no access.
 func (mm *Manager) HandleAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
 	if len(a.PeerAddr) > 255 || len(a.ClientAddr) > 255 || a.PeerAddr == "" {
 		return fmt.Errorf("address: %w", replica.ErrNotAllowed)

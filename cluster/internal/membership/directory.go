@@ -18,17 +18,18 @@ func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	return peers
 }
 
-// UsesSeeds reports whether this node still relies on the member list that it received when it
-// joined. It does so until its replicated state has caught up with that list.
+// UsesSeeds reports whether this node still uses the member list that it received when it joined,
+// because its replicated state is older than that list.
 func (mm *Manager) UsesSeeds() bool {
 	seeds := mm.seeds.Load()
 	return seeds != nil && mm.store.Position().Index < seeds.Index
 }
 
-// RefreshDirectory updates the Directory (the transport's member list) from the replicated state,
-// or from the join response while that is newer. It then closes the connections of members that
-// lost access. The update comes first, so that those members cannot reconnect. Calls are
-// serialized, because a slow call could otherwise overwrite a newer Directory and restore a removed
+// RefreshDirectory updates the Directory (the transport's member list) from the replicated state. A
+// node that is still catching up uses the list from its join response instead. Members that lost
+// access are disconnected after the update, so that they cannot reconnect.
+//
+// Calls are serialized, so that a slow call cannot overwrite a newer list and restore a removed
 // key.
 func (mm *Manager) RefreshDirectory() {
 	mm.refreshing.Lock()
@@ -44,8 +45,8 @@ func (mm *Manager) RefreshDirectory() {
 }
 
 // mayVote reports whether a member is meant to be a voter, or is still a voter in Raft's
-// configuration. A demoted member remains a voter until new Shamir shares have been issued without
-// it.
+// configuration. A demoted member remains a voter until the remaining voters have received new
+// Shamir shares.
 func (mm *Manager) mayVote(m fsm.Member) bool {
 	return !m.NonVoter || mm.replica.Raft != nil && slices.Contains(mm.replica.Voters(), m.ID)
 }

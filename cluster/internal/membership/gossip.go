@@ -111,9 +111,8 @@ func (g *Gossiper) step() error {
 	return g.running.Join(others)
 }
 
-// newestKeys returns the newest gossip encryption key and the previous key, which lagging nodes
-// still use. A sealed node has no keyring, so it reads the keys from a local file. That lets other
-// nodes discover it while it is sealed.
+// newestKeys returns the current and the previous gossip encryption key. A sealed node has no
+// keyring, so it reads the keys from a local file in order to keep gossiping.
 func (g *Gossiper) newestKeys() ([][]byte, error) {
 	ring, err := g.keys.Keyring()
 	if err != nil { // this node is sealed

@@ -9,9 +9,9 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// HealthTracker tracks which members the leader can reach, and their replication lag. Promotion and
-// the removal of dead members depend on it, so the leader polls each member directly and does not
-// rely on gossip.
+// HealthTracker tracks which members the leader can reach, and their replication lag. The results
+// decide which members are promoted or removed, so the leader polls each member directly instead of
+// relying on gossip.
 type HealthTracker struct {
 	Probe func(ctx context.Context, id string) (applied uint64, err error)
 
@@ -44,8 +44,8 @@ func (h *HealthTracker) Reset() {
 	h.last, h.members = time.Time{}, make(map[string]MemberHealth)
 }
 
-// Poll probes each of the given members once. The target argument is the leader's applied index,
-// which the members are compared with.
+// Poll probes each of the given members once. The `target` argument is the leader's applied index,
+// against which each member's lag is measured.
 func (h *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
 	type response struct {
 		id      string
@@ -115,8 +115,8 @@ func (h *HealthTracker) Reachable(id string) bool {
 	return ok && s.unreachableSince.IsZero()
 }
 
-// StableFor reports whether a member has been caught up for d, and for at least two polls. This
-// keeps a flapping member from becoming a voter.
+// StableFor reports whether a member has been caught up for the given duration, and for at least
+// two polls. This keeps a flapping member from becoming a voter.
 func (h *HealthTracker) StableFor(id string, d time.Duration, now time.Time) bool {
 	s, ok := h.Get(id)
 	return ok && s.rounds >= 2 && now.Sub(s.stableSince) >= d

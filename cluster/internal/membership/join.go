@@ -15,10 +15,9 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// seedFile is the member list that a new node receives when it joins. Until the node has applied
-// the log up to Index, this list decides which nodes may connect to it. The node's own state cannot
-// be used yet: while old entries are being applied, it may lack the current leader and include
-// removed members.
+// seedFile is the member list that a new node receives when it joins. The list decides who may
+// connect to the node until the node has applied the Raft log up to Index. Before then, the members
+// in the node's own state may be outdated.
 type seedFile struct {
 	Cluster []byte
 	Index   uint64 // Raft index at which Members was read
@@ -66,9 +65,9 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	// Skip the join request if this node was already admitted and has log entries, because it is
-	// then receiving the state. If its log is still empty, send the request again: the address
-	// given earlier may be wrong, or the node may have been removed and given a new token.
+	// Skip the join request if this node was already admitted and is receiving log entries. An
+	// admitted node with an empty log repeats the request, because it may have given a wrong
+	// address or may have been removed since.
 	if mm.seeds.Load() == nil || mm.replica.Raft.LastIndex() == 0 {
 		// check that the seal device works before using up the single-use join token
 		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil {

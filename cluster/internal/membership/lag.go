@@ -8,9 +8,8 @@ import (
 const maxLagSamples = 64
 
 // Lag measures replication lag as a duration: how long ago the leader applied the first entry that
-// the node still lacks. A count of missing entries would be misleading. At 20,000 records per
-// second a healthy node always lacks some, while at one record per minute a single missing entry
-// can mean a minute of lag.
+// the node still lacks. A count of missing entries would be misleading, because it depends on the
+// write rate.
 type Lag struct {
 	waiting []lagSample // samples whose index the node has not applied yet, oldest first
 }
@@ -20,8 +19,8 @@ type lagSample struct {
 	index uint64 // Raft index that the leader had applied
 }
 
-// Record notes that the leader had applied the index `leader` at the given time. The `applied`
-// argument is the index that the lagging node has applied so far.
+// Record adds a sample. The `leader` and `applied` arguments are the Raft indexes that the leader
+// and the lagging node had applied at the given time.
 func (l *Lag) Record(at time.Time, leader, applied uint64) {
 	l.dropReached(applied)
 	switch {

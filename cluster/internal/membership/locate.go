@@ -17,8 +17,8 @@ import (
 //   - at the addresses that gossip shows, and at the configured seeds;
 //   - at the address that a member itself announces.
 //
-// An address is accepted once the member has authenticated at that address. It is kept in memory
-// until the member's address in the replicated state changes.
+// A new address is accepted once the member has authenticated there. The new address overrides the
+// one in the replicated state, in memory only, until the replicated address changes.
 const (
 	locateInterval = time.Second
 	locateTimeout  = time.Second
@@ -30,8 +30,9 @@ func (mm *Manager) RunLocateLoop() {
 	}
 }
 
-// missingMembers returns the members whose address this node should search for. Without a leader,
-// that is every other member. On the leader, it is the unreachable members.
+// missingMembers returns the members whose addresses this node should search for. If there is no
+// leader, it returns all other members. If this node is the leader, it returns the unreachable
+// members.
 func (mm *Manager) missingMembers() (ids []string) {
 	leader := mm.replica.Leader().ID
 	for _, id := range mm.cfg.Directory.IDs() {
@@ -142,8 +143,8 @@ func (mm *Manager) overrideAddr(id, addr, how string) {
 	}
 }
 
-// announceTo sends this node's addresses to a member. If the response names the leader, it sends
-// them there too, so that the leader can reach this node.
+// announceTo sends this node's addresses to a member. If the member's response names the leader,
+// announceTo also sends the addresses to the leader.
 func (mm *Manager) announceTo(ctx context.Context, id string) {
 	me, ok := mm.store.Member(mm.cfg.ID)
 	if !ok || me.PeerAddr == mm.cfg.AdvertisePeer && mm.replica.Leader().ID != "" {

@@ -29,8 +29,8 @@ type Manager struct {
 	JoinMu sync.Mutex // serializes Init and Join
 	seed   replica.SealedFile[seedFile]
 
-	// public TLS keys (PKIX) that members want certified, by the member's identity key; see
-	// renewCertificate
+	// offeredKeys maps a member's identity key to the public TLS key (PKIX) for which the member
+	// wants a certificate. See renewCertificate.
 	offeredKeys sync.Map
 	// member list that this node received when it joined; nil if it has not joined
 	seeds atomic.Pointer[seedFile]

@@ -45,9 +45,8 @@ func (mm *Manager) RunReconcileTask(ctx context.Context, t *replica.Term) {
 const maxOfferedKey = 4 << 10
 
 // renewCertificate issues new certificates to a member if the member has submitted a new TLS key,
-// or if the configured DNS names have changed. It certifies only a key that comes directly from the
-// member. It never reuses the key in the stored certificate, because no MAC protects that
-// certificate from tampering.
+// or if the configured DNS names have changed. The key must come directly from the member, because
+// the key in the stored certificate could have been tampered with.
 func (mm *Manager) renewCertificate(ctx context.Context, t *replica.Term, m fsm.Member) (err error) {
 	var serving []byte
 	if m.ID == mm.cfg.ID {
@@ -118,10 +117,9 @@ func (mm *Manager) settings() fsm.Membership {
 
 // reconcileServers makes at most one change to Raft's configuration.
 //
-// It passes 0 as prevIndex, which disables Raft's check for concurrent changes, because raft 1.7.3
-// does not report the current index (GetConfiguration().Index() is always 0). That is safe: only
-// this task changes the configuration, one change at a time, and Raft accepts no change until the
-// previous one has committed in this term.
+// Every change passes 0 as prevIndex, which disables Raft's check for concurrent changes. The real
+// index is unavailable: in raft 1.7.3, GetConfiguration().Index() is always 0. The check is not
+// needed, because only this task changes the configuration, one change at a time.
 func (mm *Manager) reconcileServers(ctx context.Context, t *replica.Term) error {
 	e := mm.newVoterPlanner(mm.replica.Raft.GetConfiguration().Configuration().Servers)
 	c := e.NextChange()
@@ -155,9 +153,8 @@ func (mm *Manager) reconcileServers(ctx context.Context, t *replica.Term) error 
 }
 
 // cleanUp removes a member that has been unreachable for too long. It first commits an audit record
-// that gives the reason. The state machine rejects both the audit record and the removal if the
-// membership settings or a voter have changed in the meantime. Such a change may have disabled
-// automatic removal, or removed a voter that is needed for quorum.
+// with the reason. Both commits fail if the membership settings or any voter's record changed in
+// the meantime, because the removal may no longer be safe.
 func (mm *Manager) cleanUp(ctx context.Context, t *replica.Term, id string, e *VoterPlanner) error {
 	unreachable := mm.Health.UnreachableFor(id, time.Now()).Round(time.Second)
 	reads := []fsm.Read{{Object: fsm.ObjMembership, Index: e.Settings.Changed}}

@@ -57,10 +57,9 @@ const (
 	raftReadyTimeout = 3 * time.Second // timeout for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the reason that a leader with a wrong clock gives for transferring leadership.
-// With this reason, even a sealed node may become the next leader. Waiting for an unsealed node
-// could take forever, because unsealing requires a commit, and a leader with a wrong clock accepts
-// no records.
+// ReasonClockSkew is the reason for a leadership transfer away from a leader whose clock is wrong.
+// In such a transfer even a sealed node may become leader, because no node can unseal while the
+// current leader rejects all records.
 const ReasonClockSkew = "clock skew"
 
 // TryTransfer is a best-effort Transfer. It does nothing unless this node leads and there is
@@ -174,10 +173,8 @@ func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	return found
 }
 
-// waitUntilEligible waits until a voter is unsealed and caught up, so that it can take over
-// leadership. A sealed leader could not serve clients. A lagging voter would block all requests
-// until Raft aborts the transfer. If evenSealed is true, a sealed voter is accepted; that is meant
-// for a current leader that cannot serve clients either.
+// waitUntilEligible waits until a voter is caught up and unsealed, so that it can serve clients as
+// soon as it becomes leader. If evenSealed is true, a sealed voter is eligible too.
 func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, evenSealed bool) error {
 	if m, ok := lt.store.Member(id); !ok || !replica.IsTrusted(m) {
 		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrLeadershipTransfer, id)

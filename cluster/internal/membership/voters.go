@@ -136,9 +136,11 @@ func (p *VoterPlanner) stabilizationTime(voters int) time.Duration {
 	return p.defaultWait
 }
 
-// nextCleanUp finds a member to remove because it has been unreachable for longer than the settings
-// allow. At least three voters must remain. The reachable voters must form a quorum of the current
-// configuration, and must hold enough Shamir shares to recover the root key.
+// nextCleanUp finds a member to remove because it has been unreachable for longer than
+// Settings.CleanUpAfter. It proposes a removal only if:
+//   - at least three voters would remain;
+//   - the reachable voters form a quorum of the current configuration;
+//   - the reachable voters hold enough Shamir shares to recover the root key.
 func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 	after := time.Duration(p.Settings.CleanUpAfter) * time.Millisecond
 	if after <= 0 || !p.enoughReachable(p.deal.Provers, p.deal.Threshold) {
@@ -201,8 +203,8 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	rest := replica.Without(voters, id)
 	asked := rest
 	if slices.ContainsFunc(rest, func(other string) bool { return leaving(mm.store.Member(other)) }) {
-		// Probe the member that is being removed or demoted only if another voter is leaving too.
-		// The member may well be dead, and probing a dead node is slow.
+		// Another voter is leaving too, so also probe the member that is being checked. That probe
+		// is normally skipped, because it is slow if the member is dead.
 		asked = voters
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}
@@ -217,8 +219,7 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 		case !reachable[other]:
 			e.Unreachable = append(e.Unreachable, other)
 		case reachable[id] && leaving(mm.store.Member(other)):
-			// Do not count another voter that is also being demoted or removed. Its departure may
-			// have been approved on the assumption that the member being checked here would stay.
+			// Do not count a voter that is also being demoted or removed.
 			e.Leaving = append(e.Leaving, other)
 		default:
 			e.Reachable++
@@ -265,8 +266,8 @@ func (mm *Manager) ping(ctx context.Context, id string) bool {
 	return err == nil
 }
 
-// settledVoters waits up to a second for Raft's configuration to drop the voters for which the
-// leaving function returns true. It then returns the voters.
+// settledVoters returns Raft's voters. It first waits up to a second for Raft to drop the voters
+// that match the `leaving` predicate.
 func (mm *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()

@@ -21,10 +21,10 @@ const maxAppendBytes = 256 << 10
 // AppendGuard wraps Raft's transport. It limits the size of AppendEntries requests, and prevents a
 // follower from applying an uncommitted entry.
 //
-// A follower may commit only entries that the request proves to match the leader's log: the
-// request's entries and those before them. hashicorp/raft 1.7.3 and 1.8.0 (raft.go, appendEntries)
-// instead commit up to the end of the follower's own log. If that log ends in a deposed leader's
-// entry, the follower applies it and diverges permanently.
+// A follower may commit entries only up to the last index of an AppendEntries request, because
+// later entries may not match the leader's log. hashicorp/raft 1.7.3 and 1.8.0 (raft.go,
+// appendEntries) instead commit up to the end of the follower's log. The follower can then apply a
+// deposed leader's entry and diverge permanently.
 //
 // So the guard lowers LeaderCommitIndex to the last index of the request (Ongaro and Ousterhout,
 // "In Search of an Understandable Consensus Algorithm", figure 2, AppendEntries, step 5). It does
@@ -71,10 +71,9 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 	return entries
 }
 
-// AppendEntries sends the request with a commit index that is safe even for a follower that does
-// not use AppendGuard. It shortens args.Entries in place to fit the size limit. Raft reads
-// args.Entries afterwards to learn what was sent, so it sends the removed entries with the next
-// request (replication.go, updateLastAppended).
+// AppendEntries sends the request with its commit index lowered by clampCommitIndex. To fit the
+// size limit, it shortens args.Entries in place. Raft then sends the omitted entries with the next
+// request (hashicorp/raft, replication.go, updateLastAppended).
 func (g *AppendGuard) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

@@ -6,10 +6,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file works around a snapshot loop in hashicorp/raft. After lost responses or failed appends,
-// a leader can underestimate a follower's progress, and send entries that the follower has already
-// compacted into a snapshot. The follower rejects them, so the leader sends its own snapshot. If
-// that snapshot is older than the follower's, this repeats until the leader takes a new one.
+// This file works around a snapshot loop in hashicorp/raft. A leader that underestimates a
+// follower's progress can send entries that the follower has already compacted. The follower
+// rejects the entries, so the leader sends a snapshot. If the follower already has a newer
+// snapshot, both steps repeat until the leader takes a new snapshot.
 //
 // The fix is for the follower to acknowledge entries that its snapshot covers, without comparing
 // them. Those entries are committed, so every later leader has the same ones (Leader Completeness:
@@ -32,8 +32,8 @@ func (g *AppendGuard) trimToSnapshot(req *raft.AppendEntriesRequest) *raft.Appen
 }
 
 // skipOlderSnapshot keeps Raft from installing a snapshot that is older than the local snapshot. It
-// replaces such an InstallSnapshot RPC with an empty AppendEntries RPC, and passes Raft's response
-// back to the sender. Otherwise it returns rpc unchanged.
+// replaces such an InstallSnapshot RPC with an empty AppendEntries RPC, and forwards Raft's
+// response to the sender. Any other InstallSnapshot RPC is returned unchanged.
 func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) raft.RPC {
 	index, term := g.snapshot()
 	if req.LastLogIndex >= index || req.LastLogTerm > term {

@@ -20,9 +20,9 @@ import (
 // log after each snapshot, even if a member still needs those entries. A member that is slow to
 // install a snapshot would then be sent one snapshot after another (hashicorp/raft#452).
 //
-// Followers retain the entries too, because one of them may become leader before the member has
-// caught up. Nothing is retained for a member that is simply down. This state is not persisted:
-// after a restart, the node polls the members before it deletes entries.
+// Followers retain the entries too, because any follower may become leader. Entries are not
+// retained for a member merely because it is down. CatchUp keeps its state in memory only, so a
+// restarted node polls the members before it deletes entries.
 type CatchUp struct {
 	*Replica
 
@@ -106,9 +106,8 @@ type retainedLog struct {
 	snapshot func() (index, term uint64) // returns the position of the latest snapshot
 }
 
-// DeleteRange deletes log entries, but keeps up to Config.CatchUpBytes of old entries that a
-// lagging member still needs. A later compaction deletes the kept entries, because Raft always
-// compacts from the first stored entry.
+// DeleteRange deletes log entries, but keeps up to Config.CatchUpBytes of entries that a lagging
+// member still needs. A later compaction deletes the kept entries.
 func (l retainedLog) DeleteRange(from, to uint64) error {
 	c := l.catchUp
 	// Keep no entries if disk space is low. Also keep none if the range extends past the snapshot,
@@ -139,8 +138,8 @@ type snapshotSender struct {
 }
 
 // InstallSnapshot sends a snapshot to a member, and makes CatchUp retain the log entries that
-// follow it. Retention starts only when the first byte of the snapshot is read, because Raft also
-// tries to send snapshots to members that are down.
+// follow the snapshot. Retention starts only once the transport begins to send the data, so that
+// nothing is retained for a member that is down.
 func (s snapshotSender) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest,
 	resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {

@@ -60,12 +60,11 @@ type Config struct {
 	// fsm.HighestLevel.
 	Level uint32
 	// Stabilize is how long a member must stay caught up before it is promoted to voter; default 5
-	// s. The setting in the state (fsm.Membership) overrides it. Without that setting, the first
-	// three voters are promoted without waiting.
+	// s. The wait is skipped while there are fewer than three voters. If the cluster has membership
+	// settings (fsm.Membership), their value always applies instead.
 	Stabilize time.Duration
 
-	// PreferredLeader marks this node as a preferred leader. When another node leads, it transfers
-	// leadership to this node.
+	// PreferredLeader makes any other leader transfer leadership to this node.
 	PreferredLeader bool
 	// ReturnAfter is how long a node with PreferredLeader set must be healthy before this node
 	// transfers leadership to it; default 1 minute.

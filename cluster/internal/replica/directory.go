@@ -7,14 +7,13 @@ import (
 	"sync/atomic"
 )
 
-// Peer is the transport's view of a member. Key is the SHA-256 of its PKIX public key. Only trusted
-// members may open Raft streams, because a Raft stream lets a node depose the leader and write to
-// the log. Peer is an alias of an unnamed struct type, so that packages cluster and transport need
-// not import each other.
+// Peer is the transport's view of a member. Key is the SHA-256 of the member's PKIX public key.
+// Peer is an alias of an unnamed struct type, so that the cluster and transport packages can share
+// it without importing each other.
 type Peer = struct {
 	ID, Addr string
 	Key      [32]byte
-	Raft     bool // whether the peer may open Raft streams to this node
+	Raft     bool // whether the peer may open Raft streams, which let it write to this node's log
 	// Clients is true if the peer may proxy client connections to this node and report the clients'
 	// addresses.
 	Clients bool
@@ -28,8 +27,8 @@ type Directory struct {
 	overrides sync.Map // member ID to addrOverride
 }
 
-// addrOverride holds a newer address at which a member was found (`addr`). It applies only while
-// the replicated state still lists the old address (`replaces`).
+// addrOverride holds a member's new address (`addr`). It applies only while the replicated state
+// still lists the old address (`replaces`).
 type addrOverride struct{ replaces, addr string }
 
 type directory struct {

@@ -30,9 +30,8 @@ import (
 //	avail > reserve * 9/8  The node works normally again, and recreates the ballast.
 //
 // The node measures free space every DiskCheckInterval, and each time it has appended 1/64 of the
-// reserve to the log. Each record is written to disk only a few times: to Raft's log, and to the
-// state database's write-ahead log and tables. So less than an eighth of the reserve is used up
-// between two measurements.
+// reserve to the log. Even though each record is written to disk several times, less than 1/8 of
+// the reserve is used up between two measurements.
 const DiskCheckInterval = 250 * time.Millisecond
 
 // DefaultReserve is a server's default for Config.DiskReserve. On a small file system the reserve

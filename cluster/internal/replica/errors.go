@@ -66,9 +66,9 @@ func (e *UnknownOutcomeError) Error() string {
 func (e *UnknownOutcomeError) Unwrap() error { return e.Err }
 
 // proposalError translates the error of Raft's ApplyLog. Only the three errors listed below
-// guarantee that Raft did not append the entry. With any other error, the outcome is unknown. That
-// is true even for raft.ErrAbortedByRestore: the restore that would discard the entry has not been
-// written yet, and may still fail.
+// guarantee that Raft did not append the entry. Any other error leaves the outcome unknown. This
+// includes raft.ErrAbortedByRestore, because the snapshot restore may still fail and leave the
+// entry in the log.
 func proposalError(err error, leader func() LeaderInfo) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader),

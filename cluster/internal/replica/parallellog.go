@@ -38,6 +38,7 @@ type ParallelLog struct {
 	halt  func(error)
 	raft  atomic.Pointer[raft.Raft] // Raft instance; nil while Raft starts
 	write atomic.Pointer[logWrite]  // write that is in progress or has failed; nil if all entries are on disk
+	idle  idleAppends
 }
 
 // logWrite is an append that continues after StoreLogs has returned.
@@ -47,18 +48,27 @@ type logWrite struct {
 	err     error // result of the write; set before done is closed
 }
 
-// NewParallelLog wraps log. It calls halt if a write fails after StoreLogs has returned. Raft must
-// be given the results of WrapTransport and WrapSnapshots together with this log.
+// NewParallelLog wraps a log store. The `halt` function is called if a write fails after StoreLogs
+// has returned. A Raft instance that uses the returned log must also use WrapTransport and
+// WrapSnapshots.
 func NewParallelLog(log TwoStepLog, halt func(error)) *ParallelLog {
-	return &ParallelLog{TwoStepLog: log, halt: halt}
+	l := &ParallelLog{TwoStepLog: log, halt: halt}
+	l.idle.upToDate = make(map[raft.ServerID]upToDate)
+	l.idle.leads = func(term uint64) bool { return l.isLeader() && l.raft.Load().CurrentTerm() == term }
+	return l
 }
 
 // SetRaft enables parallel writes. Call it once Raft has started.
-func (l *ParallelLog) SetRaft(r *raft.Raft) { l.raft.Store(r) }
+func (l *ParallelLog) SetRaft(r *raft.Raft) {
+	l.idle.watch(r)
+	l.raft.Store(r)
+}
 
 // WrapTransport returns a transport that withholds a follower's response from Raft until the
-// entries are on the local disk (rule 2 of ParallelLog).
-func (l *ParallelLog) WrapTransport(t RaftTransport) RaftTransport { return parallelTransport{t, l} }
+// request's entries are on the local disk (rule 2 of ParallelLog).
+func (l *ParallelLog) WrapTransport(t RaftTransport) RaftTransport {
+	return parallelTransport{idleTransport{t, &l.idle}, l}
+}
 
 // WrapSnapshots returns a snapshot store that waits for a pending log write (rule 6 of
 // ParallelLog).
@@ -103,6 +113,14 @@ func (l *ParallelLog) Flush() error { return l.waitForWrite(math.MaxUint64) }
 func (l *ParallelLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 func (l *ParallelLog) StoreLogs(entries []*raft.Log) error {
+	err := l.store(entries)
+	if err == nil {
+		l.idle.appended(entries)
+	}
+	return err
+}
+
+func (l *ParallelLog) store(entries []*raft.Log) error {
 	if err := l.Flush(); err != nil {
 		return err
 	}
@@ -175,8 +193,8 @@ func (t parallelTransport) AppendEntries(
 }
 
 // parallelSnapshots makes snapshots wait for a pending log write (rule 6 of ParallelLog). A deposed
-// leader may receive a snapshot that invalidates its log entries. If the pending write finished
-// after that, its entry would wrongly remain in the log (logstore/snapshot.go).
+// leader may receive a snapshot that invalidates its log entries. A write that finished after the
+// snapshot would leave an invalid entry in the log (logstore/snapshot.go).
 type parallelSnapshots struct {
 	raft.SnapshotStore
 	log *ParallelLog

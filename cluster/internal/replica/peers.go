@@ -54,9 +54,8 @@ func (p *PeerClients) conn(id string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// Warm connects to members in advance. Followers rarely call each other, but one that becomes
-// leader must call all members at once. Without open connections it would wait for TLS handshakes,
-// each of which needs a signature from the HSMs at both ends.
+// Warm connects to members in advance, so that this node can call them without delay if it becomes
+// leader. Connecting is slow, because each TLS handshake needs an HSM signature at both ends.
 func (p *PeerClients) Warm(self string, ids []string) {
 	for _, id := range ids {
 		if id == self {
@@ -96,6 +95,9 @@ func DialOptions(t Transport, dial func(context.Context, string) (net.Conn, erro
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(t.Credentials()),
 		grpc.WithContextDialer(dial),
+		// Use fixed flow-control windows. With dynamic windows, gRPC sends a ping after each
+		// response to estimate the bandwidth.
+		grpc.WithStaticStreamWindowSize(MaxPeerMessage), grpc.WithStaticConnWindowSize(MaxPeerMessage),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 2 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxPeerMessage), grpc.MaxCallSendMsgSize(MaxPeerMessage)),
 		grpc.WithDisableServiceConfig(),

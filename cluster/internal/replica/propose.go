@@ -42,16 +42,14 @@ type applier interface {
 // During a leadership transfer the proposer also drains: it proposes nothing, and queues records
 // until the transfer has succeeded or failed.
 //
-// One goroutine builds the entries, and a goroutine per entry waits for its commit. Each proposal
-// completes exactly once: with the result of Apply on this node, with an error meaning that nothing
-// was proposed, or with *UnknownOutcomeError. Shutdown completes all proposals itself, because Raft
-// leaves some futures unresolved when it shuts down.
+// Each proposal completes exactly once: with its result from the state machine, with an error that
+// means nothing was proposed, or with *UnknownOutcomeError.
 type Proposer struct {
 	raft   applier
 	now    func() int64 // local clock, Unix milliseconds
 	leader func() LeaderInfo
-	// leads reports whether Raft is in the leader state. It reflects a leadership change before the
-	// proposer is told through Hold or CloseWith.
+	// leads reports whether this node is the Raft leader. It reflects a leadership change before
+	// Hold or CloseWith is called.
 	leads func() bool
 
 	wake    chan struct{} // capacity 1; signals that there may be records to propose
@@ -89,9 +87,9 @@ const (
 	proposerOpen
 )
 
-// proposal is a record awaiting its result. The proposer owns it from the call of enqueue until the
-// done channel is signaled. At all other times the caller owns it. If the caller stops waiting, the
-// proposal is not returned to the pool.
+// proposal is a record awaiting its result. The proposer owns a proposal from the call to enqueue
+// until its `done` channel is signaled. A proposal whose caller stops waiting must not be returned
+// to the pool.
 type proposal struct {
 	record []byte
 	since  time.Time     // time at which the record was queued
@@ -124,8 +122,8 @@ func NewProposer(
 	return p
 }
 
-// ErrNotLeading is the argument of CloseWith when leadership is lost. Callers of Propose get a
-// *NotLeaderError with the current leader instead.
+// ErrNotLeading is passed to CloseWith when leadership is lost. Propose never returns it, and
+// returns a *NotLeaderError that names the current leader instead.
 var ErrNotLeading = errors.New("not leading")
 
 func (p *Proposer) resolveError(why error) error {
@@ -143,10 +141,11 @@ func (p *Proposer) Hold() {
 	p.state, p.steppedDown = proposerHolding, false
 }
 
-// OpenAt starts proposing. The `since` argument is the current cluster time, and no later entry
-// gets an earlier timestamp. Whenever the local clock is more than fsm.MaxClockStep ahead of the
-// last entry, the proposer goes back to queuing records. It then calls the `jump` function once to
-// request a clock check.
+// OpenAt starts proposing. The `since` argument is the current cluster time, which is the minimum
+// timestamp for new entries.
+//
+// If the local clock gets more than fsm.MaxClockStep ahead of the last entry, the proposer goes
+// back to queuing records, and calls `jump` once to request a clock check.
 func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.mu.Lock()
 	p.state, p.last, p.jump, p.steppedDown = proposerOpen, since, jump, false
@@ -154,9 +153,8 @@ func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.signal()
 }
 
-// HoldIf registers a function that detects a forward jump of the local clock. While that function
-// returns true, the proposer queues records instead of proposing them. It also requests a clock
-// check through the function that was passed to OpenAt.
+// HoldIf registers `stepped`, which detects a forward jump of the local clock. While `stepped`
+// returns true, the proposer queues records and requests a clock check (see OpenAt).
 func (p *Proposer) HoldIf(stepped func(now int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,9 +169,9 @@ func (p *Proposer) ResetTime(to int64) {
 	p.last = to
 }
 
-// CloseWith closes the proposer. Queued and new records fail with the given error, without being
-// proposed. The exception is a loss of leadership during a leadership transfer. The records then
-// stay queued until Resume, so that their error can name the new leader.
+// CloseWith closes the proposer, so that queued and new records fail with the given error. If
+// leadership was lost during a leadership transfer, the records fail only when Resume is called, so
+// that the error can name the new leader.
 func (p *Proposer) CloseWith(why error) {
 	p.mu.Lock()
 	p.state, p.closeErr = proposerClosed, why
@@ -287,8 +285,7 @@ func (p *Proposer) enqueue(it *proposal) error {
 
 // queuesWhileClosed reports whether a closed proposer should queue records instead of rejecting
 // them. It should during a leadership transfer, and between winning an election and the call to
-// Hold. Such records cannot stay queued forever, because the node calls CloseWith at the end of
-// every term. The caller must hold p.mu.
+// Hold. The caller must hold p.mu.
 func (p *Proposer) queuesWhileClosed() bool {
 	return !p.stopped && p.closeErr == ErrNotLeading && (p.steppedDown || p.leads())
 }
@@ -442,9 +439,9 @@ func (p *Proposer) send(f *inflightEntry, at int64) {
 	go p.await(f, future)
 }
 
-// await waits until an entry is applied, and completes its proposals. If Raft shuts down after
-// committing the entry but before applying it, the future never resolves. Shutdown then completes
-// the proposals, and this goroutine leaks.
+// await waits until an entry is applied, and completes the entry's proposals. If Raft shuts down
+// between committing and applying the entry, await blocks forever, and Proposer.Shutdown completes
+// the proposals instead.
 func (p *Proposer) await(f *inflightEntry, future raft.ApplyFuture) {
 	err := future.Error()
 	p.releaseSlot(f)

@@ -32,8 +32,8 @@ const (
 	catchUpBytes  = 2 << 30
 )
 
-// maxAppendEntries is the maximum number of entries per AppendEntries request, and so per round
-// trip to a follower. AppendGuard limits their size in bytes.
+// maxAppendEntries is the maximum number of log entries in one AppendEntries request. The size of a
+// request in bytes is limited by AppendGuard.
 const maxAppendEntries = 64
 
 func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
@@ -41,9 +41,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	rc.LocalID = raft.ServerID(cfg.ID)
 	switch cfg.Profile {
 	case LAN, "":
-		// A follower starts an election after one to two heartbeat timeouts without a leader. It
-		// also needs the vote of another follower, which is granted only once that follower has
-		// timed out too. With three nodes, 95% of elections finish within 2.7 heartbeat timeouts.
+		// A follower starts an election after one to two heartbeat timeouts without a leader. Other
+		// followers vote only once they have timed out too. With three nodes, 95% of elections
+		// finish within 2.7 heartbeat timeouts.
 		rc.HeartbeatTimeout = 300 * time.Millisecond
 		rc.ElectionTimeout = 300 * time.Millisecond
 		rc.LeaderLeaseTimeout = 300 * time.Millisecond

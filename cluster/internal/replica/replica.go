@@ -157,12 +157,13 @@ func (r *Replica) Voters() []string {
 	return ids
 }
 
-// Reconcile calls the step function repeatedly until ctx is done. It calls the function after each
-// state change that fsm.Store.Notable reports, but at most every 50 ms and at least every 300 ms.
-// It logs errors other than ErrSealed.
+// Reconcile calls the `step` function repeatedly until ctx is done. It calls `step` after each
+// state change that Store.Notable signals, but at most every 50 ms. Without changes it calls `step`
+// every 250 ms, slowing to once a second after ten seconds with no change or error. It logs errors
+// other than ErrSealed.
 func (r *Replica) Reconcile(ctx context.Context, step func() error) {
-	const minPause, maxPause = 50 * time.Millisecond, 300 * time.Millisecond
-	lastLogged, failed := "", time.Time{}
+	const minPause, quietAfter = 50 * time.Millisecond, 10 * time.Second
+	lastLogged, failed, active := "", time.Time{}, time.Now()
 	for {
 		changed := r.Store.Notable()
 		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
@@ -174,16 +175,18 @@ func (r *Replica) Reconcile(ctx context.Context, step func() error) {
 			}
 			failed = time.Now()
 		}
-		if !Pause(ctx, minPause) {
-			return
+		ended, pause := time.Now(), beat
+		if ended.Sub(active) > quietAfter && ended.Sub(failed) > quietAfter {
+			pause = time.Second
 		}
-		most := time.NewTimer(maxPause - minPause)
 		select {
 		case <-changed:
-			most.Stop()
-		case <-most.C:
+			active = time.Now()
+		case <-time.After(untilBeat(pause, pause)):
 		case <-ctx.Done():
-			most.Stop()
+			return
+		}
+		if rest := minPause - time.Since(ended); ctx.Err() != nil || rest > 0 && !Pause(ctx, rest) {
 			return
 		}
 	}

@@ -45,16 +45,15 @@ func BoundToSeal(dataDir string) bool {
 			return true
 		}
 	}
-	// A node that was restored from a backup has none of those files until its first start, but it
+	// A node that was restored from a backup has no encrypted files until its first start, but it
 	// has a snapshot.
 	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots"))
 	return len(snapshots) > 0 && exists("raft.db")
 }
 
-// CheckSeal verifies that the configured seal device belongs to this node, and then tests it with
-// ProbeSeal. It must run before any key is created in the device. With another node's device, this
-// node would overwrite its own files, and destroy the HSM keys that protect the other node's
-// shares.
+// CheckSeal verifies that the configured seal device belongs to this node, and then tests the
+// device with ProbeSeal. Call CheckSeal before creating any key in the device. With another node's
+// device, this node would overwrite its own files and destroy that node's HSM keys.
 func (r *Replica) CheckSeal(ctx context.Context) error {
 	s := r.Config.Seal
 	public, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
@@ -64,9 +63,8 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	if m, ok := r.Store.Member(r.Config.ID); ok && bytes.Equal(m.Key, public) {
 		return ProbeSeal(ctx, s)
 	}
-	// The replicated state did not confirm the key. But the state may be missing, or so old that it
-	// shows an earlier member with this ID. So check instead whether the seal device can decrypt
-	// this node's files.
+	// The replicated state does not list this identity key, but the state may be missing or out of
+	// date. Check instead whether the seal device can decrypt this node's files.
 	var foreign []string
 	for _, f := range memberFiles {
 		content, err := seal.ReadFile(ctx, s, r.Path(f.file), f.name)
@@ -87,9 +85,9 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	return ProbeSeal(ctx, s)
 }
 
-// ProbeSeal checks that the seal device can encrypt and decrypt with the node's local key, which it
-// creates if necessary. Without this check, a device that can only sign would get through an init
-// or a join, and fail later when the node stores its Shamir share.
+// ProbeSeal checks that the seal device can encrypt and decrypt with the node's local key, and
+// creates the key if necessary. This detects a device that can only sign before the node
+// initializes or joins a cluster.
 func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
 	defer func() {
 		if err != nil {

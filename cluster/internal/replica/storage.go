@@ -28,9 +28,8 @@ func CheckFormat(dataDir string) error {
 }
 
 // openStorage opens the state, the snapshots and the log, and reconciles them before Raft starts.
-// If the state already includes the latest snapshot, Raft is told to skip restoring it. The state
-// can be older than the snapshot if the node crashed between receiving the snapshot and restoring
-// it.
+// Raft is told to restore the latest snapshot only if the state is older than that snapshot, which
+// can happen after a crash.
 func (r *Replica) openStorage() (_ *Replica, err error) {
 	store, err := fsm.Open(fsm.Options{
 		Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level,
@@ -73,10 +72,9 @@ func closeOnError(c io.Closer, err *error) {
 	}
 }
 
-// snapshotLoop takes a snapshot whenever the log has grown by Config.SnapshotBytes. Raft's own
-// snapshot trigger counts only entries, not bytes. The loop also adjusts how many entries Raft
-// keeps after a snapshot, for members that were briefly unavailable. CatchUp retains more if
-// needed.
+// snapshotLoop takes a snapshot whenever the log has grown by Config.SnapshotBytes, because Raft's
+// own trigger counts only entries. The loop also adjusts how many entries Raft keeps after a
+// snapshot, so that they fit in trailingBytes.
 func (r *Replica) snapshotLoop() {
 	for range Every(r.Ctx, time.Second) {
 		trailing := min(r.Logs.EntriesWithin(trailingBytes), maxTrailing)

@@ -19,10 +19,9 @@ type Leader interface {
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 }
 
-// Term lets a background task on the leader commit records and read secrets. Its records carry the
-// node's ID and the Raft term as a fencing token, and the state machine rejects them in any other
-// term. Canceling the task's context is not enough, because a process that resumes after a
-// suspension may propose before it learns that its term is over.
+// Term lets a background task on the leader commit records and read secrets. Each record carries
+// the Raft term as a fencing token, and the state machine rejects the record in any other term.
+// This stops a deposed leader that has not noticed yet that its term is over.
 //
 // Term.Release and package api/gate are the only ways to read secret values out of the cluster.
 type Term struct {
@@ -31,8 +30,8 @@ type Term struct {
 	clock  func() time.Time
 }
 
-// NewTerm returns a Term that commits records through the given leader. If number is 0, the records
-// are valid in any Raft term, which suits work done for a client request.
+// NewTerm returns a Term that commits records through the given leader. The `number` argument is
+// the Raft term in which the records are valid, or 0 for any term.
 func NewTerm(leader Leader, number uint64, clock func() time.Time) *Term {
 	return &Term{leader: leader, number: number, clock: clock}
 }
@@ -83,7 +82,7 @@ type Released struct {
 }
 
 // Release reads secret values, such as a database credential, for a background task on the leader.
-// The body argument names the values, and audits must have one record per value. The values are
+// The `body` argument names the values, and `audits` must have one record per value. The values are
 // decrypted only after the audit records have committed. The caller must wipe the values.
 func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) ([]Released, error) {
 	result, err := t.Propose(ctx, body, audits...)
@@ -121,8 +120,7 @@ func WipeReleased(list []Released) {
 }
 
 // VerifyMAC verifies the MAC of a stored record. It returns keyring.ErrMAC if the record was
-// tampered with on disk. The caller must not act on such a record, for example by sending secrets
-// to an address in it or by revoking the access that it names.
+// tampered with on disk, and the caller must then not act on the record.
 func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	keys, err := t.Keyring()
 	if err != nil {

@@ -9,14 +9,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Every returns an iterator that yields once per interval until ctx is done.
+// beat is the interval to which periodic tasks are aligned, so that an idle process wakes up once
+// for all of them.
+const beat = 250 * time.Millisecond
+
+// firstBeat is the time from which beats are counted.
+var firstBeat = time.Now()
+
+// untilBeat shortens the duration d so that it ends a whole number of `step` intervals after
+// firstBeat. The duration must be at least one such interval.
+func untilBeat(d, step time.Duration) time.Duration {
+	return d - ((time.Since(firstBeat)+d)%step+step)%step // the test clock may be before firstBeat
+}
+
+// Every returns an iterator that yields once per interval until ctx is done. If the interval is a
+// multiple of 250 ms, the first tick may come up to 250 ms early, which aligns it with other
+// periodic tasks.
 func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return func(yield func(time.Time) bool) {
-		tick := time.NewTicker(interval)
+		first := interval
+		if interval%beat == 0 {
+			first = untilBeat(interval, beat)
+		}
+		next := time.Now().Add(first)
+		tick := time.NewTimer(first)
 		defer tick.Stop()
 		for {
 			select {
 			case now := <-tick.C:
+				next = next.Add((time.Since(next)/interval + 1) * interval) // skip the ticks that were missed
+				tick.Reset(time.Until(next))
 				if !yield(now) {
 					return
 				}

@@ -2,9 +2,9 @@
 // parties read from Hizo, such as an API key shared by a service and its clients, or a signing key
 // pair. Stage generates the value, and the other steps change nothing.
 //
-// The "field" option names the field of the secret that stores the value. The value is random text
-// (options "length" and "alphabet") or a private key (option "key"). The public key is stored in a
-// field of the same name with the suffix "_public". The secret's other fields are unchanged.
+// The "field" option names the secret field that stores the generated value. The value is random
+// text (options "length" and "alphabet") or a private key (option "key"). For a private key in the
+// field NAME, the public key is stored in NAME_public. The secret's other fields are unchanged.
 package generated
 
 import (

@@ -43,13 +43,14 @@ type keyRequest struct {
 	Do      string // method and path, such as "DELETE /keys/{old.id}"
 	Headers map[string]string
 	JSON    any
-	// patterns for responses that mean success and a rejected key, such as "404" or "401
-	// /reason=Login failed"
+	// OK lists the responses that mean success, and Rejected lists the responses that mean an
+	// invalid key. Each is a pattern such as "404" or "401 /reason=Login failed".
 	OK, Rejected []string
-	Take         map[string]string // values to extract from the response: placeholder name -> JSON pointer
+	// maps each placeholder name to the JSON pointer of its value in the response
+	Take map[string]string
 
-	// only for the request that lists keys: JSON pointers to the list, and to each item's name and
-	// ID
+	// Items, Name and ID are JSON pointers into the response of the request that lists keys. Items
+	// locates the list. Name and ID locate those fields within each item.
 	Items, Name, ID string
 }
 
@@ -172,8 +173,8 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 	case part != "proof" && r.Rejected != nil, part != "left" && r.Items+r.Name+r.ID != "":
 		return errors.New("rejected belongs to proof; items, name and id belong to left")
 	case part == "left":
-		// The appended "/" lets an empty Items pass the check below. It means that the whole
-		// response is the list.
+		// An empty Items is valid, and means that the whole response is the list. Append "/" so
+		// that it passes the check below.
 		pointers = append(pointers, r.Items+"/", r.Name, r.ID)
 	}
 	if slices.ContainsFunc(pointers, func(p string) bool { return !strings.HasPrefix(p, "/") }) {

@@ -1,7 +1,7 @@
 // Package httpkey rotates an API key at an HTTP service. A YAML description (description.go)
-// defines the requests to send. There are two modes. If the service can list an account's keys, one
-// account has the old and the new key at the same time. Otherwise two accounts with one key each
-// alternate (target.Alternation).
+// defines the requests to send. If the service can list an account's keys, the new key is added to
+// the same account as the old key. Otherwise, rotations alternate between two accounts with one key
+// each (target.Alternation).
 package httpkey
 
 import (
@@ -32,7 +32,7 @@ type call struct {
 	service *description
 	url     *url.URL
 	tls     *tls.Config
-	idField string // name of the secret's field that stores the ID that the service gave the key
+	idField string // field of the secret that stores the key's ID at the service
 
 	api    jsonapi.Client
 	scopes map[string]target.Value // values of the {scope.field} placeholders
@@ -164,8 +164,8 @@ func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
 		if err != nil {
 			return err
 		}
-		// Match the old key by its ID only if that key is still valid. Once it is revoked, the
-		// service may have given its ID to another key.
+		// Identify the old key by its ID only while the old key is valid. After revoking a key, the
+		// service may reuse its ID.
 		valid, err := c.IsValid(ctx, a.Old)
 		if err != nil {
 			return err
@@ -252,8 +252,8 @@ func (c *call) isEarlier(k listedKey) bool {
 
 func (c *call) isOld(k listedKey) bool { return k.id == string(c.Attempt.Old[c.idField].Reveal()) }
 
-// orphanedKeys returns the keys that earlier attempts created but that never became current. It
-// returns nil if it cannot identify the current key.
+// orphanedKeys returns the keys that earlier rotation attempts created but never put into use. To
+// be safe, it returns nil if the secret's current key is not in the list.
 func (c *call) orphanedKeys(keys []listedKey) []listedKey {
 	if c.Attempt.Old != nil && !slices.ContainsFunc(keys, c.isOld) {
 		return nil

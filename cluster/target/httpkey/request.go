@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// fieldFor returns the name of the secret field that the placeholder {scope.name} refers to. The
-// two names can differ, because options such as username_field rename the rotated secret's fields.
+// fieldFor returns the name of the secret field that the placeholder {scope.name} refers to.
+// Options such as username_field can make the field's name differ from the name in the placeholder.
 func (c *call) fieldFor(scope, name string) string {
 	if scope == "admin" || scope == "login" {
 		return name
@@ -158,8 +158,8 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	return nil
 }
 
-// Grant sends the description's Make request. If the service generates the key, Grant stores the
-// key in v.
+// Grant sends the request that creates a key (description.Make). If the service generates the key,
+// Grant stores the key in v.
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	c.scopes["new"] = v
 	_, err := c.do(ctx, c.service.Make, c.service.Admin)

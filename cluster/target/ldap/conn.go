@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// session is an authenticated connection, and the account's LDAP entry as last read.
+// session holds an authenticated connection and the last-read state of the account's LDAP entry.
 type session struct {
 	*call
 	at    target.Address
@@ -79,7 +79,8 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	return s, nil
 }
 
-// describeError converts the result of an operation on dn (RFC 4511, appendix A) to a target error.
+// describeError converts the LDAP result (RFC 4511, appendix A) of an operation on the given DN to
+// a target error.
 func (s *session) describeError(ctx context.Context, dn string, err error) error {
 	if err == nil {
 		return nil
@@ -171,9 +172,9 @@ func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyReq
 	return s.describeError(ctx, s.dn, s.conn.Modify(r))
 }
 
-// primary opens a session at the first writable host. It probes each host with a conditional
-// modification whose condition is always false, so nothing is changed. A writable server reports
-// the failed condition, whereas a replica rejects the write before it evaluates the condition.
+// primary opens a session at the first writable host. It probes each host with a write whose
+// condition is always false, so nothing changes. A writable server reports the failed condition,
+// whereas a replica rejects the write outright.
 func (c *call) primary(ctx context.Context) (*session, error) {
 	var why error
 	replicas := 0
@@ -198,8 +199,8 @@ func (c *call) primary(ctx context.Context) (*session, error) {
 	return nil, why
 }
 
-// forEachServer calls f with a session at each server. It skips hosts that are down, because they
-// receive the change through replication when they return. At least one host must be up.
+// forEachServer calls f with a session on each server. It skips servers in c.hosts that are down,
+// because replication updates them when they come back. At least one server in c.hosts must be up.
 func (c *call) forEachServer(ctx context.Context, f func(*session) error) error {
 	down := 0
 	for i, at := range c.servers {

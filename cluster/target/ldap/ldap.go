@@ -134,8 +134,8 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 			return c.Permanent("the new value has no field %s", c.Fields.PasswordField)
 		case s.hasPassword(c.New):
 			return nil
-		// this check also stops a delayed Apply from restoring a password that a later rotation
-		// revoked
+		// The old password must still be valid. Otherwise a delayed Apply could restore a password
+		// that a later rotation revoked.
 		case c.Old.IsSet() && !a.Reset && len(old) == 0:
 			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
 		}
@@ -188,9 +188,11 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence rolls the attempt back by removing the new password. It keeps the new password if the old
-// one is invalid, to avoid locking the account out. It writes to the entry even if there is nothing
-// to remove. That changes entryCSN, so the server rejects an Apply that is still in flight.
+// Fence rolls the attempt back by removing the new password. If the old password is invalid, Fence
+// keeps the new one to avoid locking the account out.
+//
+// Fence writes to the entry even if there is nothing to remove. The write changes the entry's
+// version (entryCSN), so the server rejects any Apply that is still in flight.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || !c.New.IsSet() {

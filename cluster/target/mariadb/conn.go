@@ -48,8 +48,8 @@ type session struct {
 	target.Step
 }
 
-// openSession logs in. multiStatements allows several statements per query. Authentication methods
-// that would send the password itself are disabled, so only challenge responses are sent.
+// openSession logs in. If multiStatements is true, a query may contain several statements. Only
+// challenge-response authentication is allowed, so the password itself is never sent.
 func openSession(
 	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
 ) (*session, error) {
@@ -142,9 +142,9 @@ func (m *session) checkVersion(ctx context.Context) error {
 	return nil
 }
 
-// lock takes the named lock that serializes changes to an account. If another session holds the
-// lock, lock kills that session. This is safe, because only the Raft leader takes the lock, so any
-// other holder was left behind by a former leader.
+// lock takes the named lock that serializes changes to an account. It kills any other session that
+// holds the lock. Only the Raft leader takes the lock, so any other holder belongs to a former
+// leader.
 func (m *session) lock(ctx context.Context, a accountName) error {
 	sum := sha256.Sum256([]byte("hizo/" + a.quoted()))
 	name := "hizo/" + hex.EncodeToString(sum[:16])
@@ -251,8 +251,8 @@ func parseRules(text []byte) ([]authRule, error) {
 	return priv.Or, nil
 }
 
-// set replaces the authentication rules of an account. An account without rules would need no
-// password, so if rules is empty, set stores a rule that rejects every login.
+// set replaces the authentication rules of an account. If the list is empty, it stores a rule that
+// rejects every login, because an account without rules would need no password.
 func (m *session) set(ctx context.Context, a accountName, rules []authRule) error {
 	rules = slices.DeleteFunc(slices.Clone(rules), authRule.isPlaceholder)
 	if len(rules) == 0 {
@@ -260,7 +260,7 @@ func (m *session) set(ctx context.Context, a accountName, rules []authRule) erro
 	}
 	var clauses []string
 	for _, r := range rules {
-		// a backslash cannot be quoted reliably, because its meaning depends on sql_mode
+		// A backslash cannot be escaped reliably, because the escaping rules depend on sql_mode.
 		if strings.Contains(r.Auth, `\`) {
 			return m.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
 		}
@@ -274,8 +274,8 @@ func hasErrorNumber(err error, number uint16) bool {
 	return ok && e.Number == number
 }
 
-// describeError converts err to a target error that contains no text from the server. The account
-// argument is the account that the message mentions.
+// describeError converts err to a target error that contains no text from the server. The error
+// message may name the given account.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, account string) error {
 	if err == nil {
 		return nil

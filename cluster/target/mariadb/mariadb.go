@@ -1,20 +1,24 @@
 // Package mariadb changes the password of a MariaDB account.
 //
-//	mode=dual          one account, which accepts both passwords until the old one is retired
-//	mode=alternating   two accounts in turn, for a proxy between client and server that knows one password per account
+// The "mode" option selects how passwords are rotated:
+//   - dual: one account accepts both passwords until the old password is retired.
+//   - alternating: two accounts take turns. Use this mode behind a proxy that supports only one
+//     password per account.
 //
 // Since MariaDB 10.4, an account can have several authentication rules (IDENTIFIED VIA … OR …).
 // Apply adds a rule for the new password, Retire removes the old password's rule, and Fence (the
-// rollback) removes the new password's rule. These changes are idempotent and safe if they arrive
-// late. Apply also checks that the old password is valid, so a call that arrives after another
-// rotation does not restore a retired password. A session holds a named lock while it changes an
-// account. If a former leader's session still holds the lock, the next session kills that session.
+// rollback) removes the new password's rule.
 //
-// The order of the rules matters to clients. The server tries the first rule with the client's
-// initial response, and sends an authentication switch request for each further rule.
-// go-sql-driver, PyMySQL and older C libraries handle only one such request. So the new password
-// comes first and the old one second, and both use mysql_native_password, which clients send
-// initially. ed25519 always needs a switch request, so it is supported only with two accounts.
+// These changes are idempotent and safe if they arrive late. Apply first checks that the old
+// password is valid, so a delayed call cannot restore a retired password. Each change takes a named
+// lock on the account. If a session of a former Raft leader still holds the lock, that session is
+// killed.
+//
+// The order of the rules matters to clients. For each rule after the first, the server sends an
+// authentication switch request. go-sql-driver, PyMySQL and older C libraries handle only one such
+// request per login. So the new password comes first and the old password second. Both use
+// mysql_native_password, the plugin that clients start with. The ed25519 plugin always needs a
+// switch request, so it is supported only in alternating mode.
 //
 // NewUsers creates and drops accounts for leases.
 package mariadb
@@ -82,9 +86,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 			return err
 		}
 		if c.MustVerifyOld() {
-			// Ignore errBlocked, which means that too many failed logins have blocked the account.
-			// verifyLogin has already matched the old password against the stored hash, and
-			// changing the password unblocks the account.
+			// Ignore errBlocked (too many failed logins), because changing the password unblocks
+			// the account. verifyLogin has already checked the old password against the stored
+			// hash.
 			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil &&
 				!errors.Is(err, errBlocked) {
 				return err
@@ -96,9 +100,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 	return v, err
 }
 
-// verifyLogin checks the account's stored password hash on server s, and then logs in. A failed
-// login alone would not show that the password is wrong, because the server returns the same error
-// for a disallowed host or a missing certificate.
+// verifyLogin checks the account's stored password hash on server s, and then logs in. The hash
+// check is needed because the server returns the same login error for a wrong password, a
+// disallowed host and a missing certificate.
 func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
 	if s == g.primary {
 		if err := c.checkStoredPassword(ctx, s.session, l); err != nil {
@@ -201,8 +205,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// retire removes the old password. If two accounts alternate, it also removes all passwords except
-// the new one from the newly active account.
+// retire removes the old password. In alternating mode, it also leaves the new password as the only
+// password of the newly active account.
 func (c *call) retire(ctx context.Context, s *session) error {
 	if err := c.lock(ctx, s); err != nil {
 		return err
@@ -232,7 +236,7 @@ func (c *call) retire(ctx context.Context, s *session) error {
 // password. It keeps the new password if the old one is invalid, to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
-	if err != nil || c.New.Username == "" { // without a new value, the attempt has changed nothing
+	if err != nil || c.New.Username == "" { // an attempt without new credentials has changed nothing
 		return err
 	}
 	g := c.connect(ctx, c.Step, target.AdminLogin(a.Admin), c.SessionName(), false)
@@ -241,8 +245,8 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err = g.err; err == nil {
 		at, err = g.primary, c.fence(ctx, g.primary.session)
 	}
-	// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. Ignore
-	// the error if the server rejects the new password, because there is then nothing to roll back.
+	// Apply and the rollback can fail for the same reason, such as a missing privilege. If the
+	// server rejects the new password, there is nothing to roll back, so ignore the error.
 	if errors.Is(err, errNoAccount) ||
 		target.IsPermanent(err) && c.verify && target.IsRejected(c.login(ctx, at, c.New)) {
 		return nil

@@ -12,9 +12,9 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// MariaDB replicates accounts. So this package changes them only on the primary, and then waits
-// until the other servers have the change. Finding the real primary matters: a replica that is not
-// read-only also accepts ALTER USER, but that change would never reach the primary.
+// MariaDB replicates accounts, so this package changes them only on the primary and then waits for
+// replication. Being writable does not identify the primary: a replica that is not read-only also
+// accepts ALTER USER, but the change never reaches the primary.
 
 // replicaLagTimeout is how long one step waits for a replica to catch up. After that the step
 // fails, and is retried later.
@@ -22,7 +22,7 @@ const replicaLagTimeout = 2 * time.Second
 
 // serverOptions are the options that list the servers.
 type serverOptions struct {
-	hosts    []target.Address // servers that may be the primary; the others among them are allowed to be down
+	hosts    []target.Address // servers that may be the primary; only the primary has to be reachable
 	verifyAt []target.Address // additional servers that must be reachable
 	replica  bool             // allow changes at a server that is itself a replica
 }
@@ -41,8 +41,8 @@ type server struct {
 	required bool  // the server is listed in the "verify_at" option
 	state    map[string]string
 	replica  bool
-	// maybeReplica is set if the server has been a replica since it started, and the administrator
-	// lacks the privilege to check whether it still is.
+	// maybeReplica is set if the server was a replica at some point since it started, and the
+	// administrator lacks the privilege to read the current replication status.
 	maybeReplica bool
 }
 
@@ -76,7 +76,7 @@ func (s *server) readState(ctx context.Context) error {
 	if s.replica = s.number("SLAVES_RUNNING") > 0; s.replica {
 		return nil
 	}
-	// unlike SLAVES_RUNNING, this also shows replication that is stopped
+	// Unlike SLAVES_RUNNING, this query also detects a replica whose replication is stopped.
 	sources, err := s.column(ctx, "SHOW ALL SLAVES STATUS")
 	if hasErrorNumber(err, 1227) {
 		s.maybeReplica, err = s.number("SLAVE_HEARTBEAT_PERIOD") > 0 && s.number("SLAVES_CONNECTED") == 0, nil
@@ -85,8 +85,8 @@ func (s *server) readState(ctx context.Context) error {
 	return describeError(ctx, s.Step, s.addr, err, "")
 }
 
-// identity returns a key that is equal for two addresses of one server, and for the nodes of one
-// Galera cluster.
+// identity returns a key that identifies the server, regardless of the address used to reach it.
+// All nodes of a Galera cluster share one key.
 func (s *server) identity() string {
 	if s.galera() {
 		return s.state["WSREP_CLUSTER_STATE_UUID"]
@@ -109,8 +109,8 @@ func (g *group) close() {
 	}
 }
 
-// connect logs in at all servers, and finds the primary. name and multiStatements are passed to
-// openSession.
+// connect logs in to all servers, and finds the primary. See openSession for the `name` and
+// `multiStatements` arguments.
 func (m serverOptions) connect(
 	ctx context.Context, s target.Step, admin target.Login, name string, multiStatements bool,
 ) *group {
@@ -142,7 +142,8 @@ func (m serverOptions) connect(
 
 // checkWritable returns nil if accounts may be changed at a server.
 func (m serverOptions) checkWritable(s *server) error {
-	var mark error // stays nil (transient) with several hosts, because a failover may be in progress
+	// With several hosts, a failover may be in progress, so errors are not marked as permanent.
+	var mark error
 	if len(m.hosts) == 1 {
 		mark = target.ErrPermanent
 	}
@@ -205,9 +206,8 @@ func (s *server) down() bool {
 }
 
 // waitForRules polls an account's authentication rules on a server until the `wanted` callback
-// returns true. The callback gets nil if the account does not exist. waitForRules reads the rules
-// instead of trying to log in, because repeated failed logins would block the account
-// (max_password_errors).
+// returns true. The callback gets nil if the account does not exist. Polling with logins instead
+// would be unsafe, because repeated failed logins block the account (max_password_errors).
 func (g *group) waitForRules(ctx context.Context, s *server, a accountName, wanted func([]authRule) bool) error {
 	for end := time.Now().Add(replicaLagTimeout); ; {
 		last := time.Now().After(end)

@@ -14,9 +14,11 @@ import (
 // users manages MariaDB accounts for leases.
 //
 // MariaDB commits each statement separately, so a crash can leave an account with only some of its
-// privileges. Create then starts over, so the statements in the "creation" option must be
-// idempotent, as GRANT is. The server can expire a password only after whole days (PASSWORD EXPIRE
-// INTERVAL). So a shorter lease ends on time only if Hizo is running to drop the account.
+// privileges. A retry of Create runs all statements again, so those in the "creation" option must
+// be idempotent, like GRANT.
+//
+// MariaDB can expire a password only after a whole number of days (PASSWORD EXPIRE INTERVAL). A
+// shorter lease therefore expires on time only if Hizo is running and drops the account.
 //
 // Drop first locks the account (ACCOUNT LOCK), so logins fail even if Drop is interrupted. Tables
 // are kept, because they belong to databases and not to accounts.
@@ -209,9 +211,8 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, c.account.quoted(), target.SQLTimestamp(c.User.Expires))
 }
 
-// expiryClause returns the SQL clause that makes a password expire at the `end` time. The `set`
-// argument is when the password was set. The interval is rounded up to whole days, the only unit
-// that the server supports.
+// expiryClause returns the SQL clause that expires a password after the interval from `set` to
+// `end`. The interval is rounded up to whole days, the only unit that the server supports.
 func expiryClause(set, end time.Time) string {
 	const day = 24 * time.Hour
 	days := max(1, (end.Sub(set)+day-1)/day)

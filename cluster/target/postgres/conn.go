@@ -16,9 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// transactionLimits sets server-side timeouts for a transaction, so that a Hizo node that hangs
-// does not hold its locks forever. The server closes that node's session and rolls the transaction
-// back.
+// transactionLimits sets server-side timeouts for a transaction. If a Hizo node hangs, PostgreSQL
+// closes the node's session and rolls the transaction back, which releases its locks.
 const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
 // maxMessageBytes limits the size of a message from the server, to bound memory use.
@@ -47,7 +46,8 @@ var (
 	errPooler        = errors.New("a pooler rejects the login")
 )
 
-// openSession connects and logs in. name is the session's application_name in pg_stat_activity.
+// openSession connects and logs in. The `name` argument becomes the session's application_name in
+// pg_stat_activity.
 func openSession(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
 	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable")
 	if err != nil {
@@ -94,8 +94,8 @@ func (e *exchangeTracker) authenticated() bool {
 	return e.responded && e.front.GetAuthType() == pgproto3.AuthTypeOk
 }
 
-// loginError describes a failed login, and names the server setting that caused it. The proven
-// argument is true if the server had already accepted the password.
+// loginError describes a failed login, and names the server setting that caused the failure. The
+// `proven` argument is true if the server had already accepted the password.
 func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
 	// In the stage and verify steps, treat a server misconfiguration as a permanent error, which
 	// aborts the rotation attempt. The other steps retry until the configuration is fixed.
@@ -240,8 +240,8 @@ func (p *session) terminate(ctx context.Context, which string, arg string) error
 
 const requiredPrivileges = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
 
-// describeError converts err to a target error that contains no text from the server. The role
-// argument is the role that the message mentions.
+// describeError converts err to a target error that contains no text from the server. The error
+// message may name the given role.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, role string) error {
 	if err == nil {
 		return nil

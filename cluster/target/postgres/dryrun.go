@@ -20,7 +20,8 @@ type preflight struct {
 	s     *session  // session on the primary
 	next  string    // the role that gets the new password
 
-	// how long it took to verify a login, and for the standbys to catch up with the primary
+	// proof is the time taken to verify a login. replay is the time that the standbys took to catch
+	// up with the primary.
 	proof, replay time.Duration
 	down          []server // the servers in the "host" option that are unreachable
 }
@@ -155,8 +156,8 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 }
 
 // checkHostRules checks that pg_hba.conf on every server admits the role that gets the new
-// password. This needs no password: it starts a login without completing it, and the server applies
-// pg_hba.conf before it asks for the password.
+// password. The check starts a login but does not complete it. No password is needed, because the
+// server applies pg_hba.conf before asking for one.
 func (v *preflight) checkHostRules(ctx context.Context) error {
 	for i, err := range v.forEachServer(func(at server) error {
 		if _, err := at.salt(ctx, v.next); err != nil {
@@ -212,10 +213,9 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	defer func(began time.Time) { v.replay = time.Since(began) }(time.Now())
 	for _, s := range slices.Concat(v.found.standbys, more.standbys, more.primaries) {
 		if s.pooler && v.s.user == v.next && v.companions == nil {
-			// A connection pooler's auth_file holds the role's SCRAM verifier, so a rollback must
-			// restore exactly that verifier, with its original salt. That salt is normally saved in
-			// the role's SQL comment (see roleNote). But a role that changes its own password is
-			// not allowed to set that comment.
+			// The pooler's auth_file holds a SCRAM verifier, which a rollback can recreate only
+			// from the original salt. Saving that salt in the role's SQL comment (see roleNote)
+			// requires an administrator.
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
@@ -320,10 +320,10 @@ func (v *preflight) namedStandbys(ctx context.Context) int {
 	return len(servers)
 }
 
-// differencesQuery compares the roles $1 and $2 across all databases. It returns no setting values,
-// because they could be secret. The `acts` column is the effective role: the one named in the
-// `role` setting, or else the role itself. The effective role determines the privileges, and owns
-// newly created objects.
+// differencesQuery compares the roles $1 and $2 across all databases. It does not return the values
+// of settings, which could be secret. The `acts` column is the effective role, which determines
+// privileges and owns new objects. It comes from the `role` setting, and defaults to the login
+// role.
 const differencesQuery = `WITH two AS (
 		SELECT r.oid, r.rolconnlimit, coalesce((SELECT g.oid FROM pg_roles g WHERE 'role=' || g.rolname = ANY (r.rolconfig) AND pg_has_role(r.oid, g.oid, 'MEMBER')), r.oid) AS acts
 		FROM pg_roles r WHERE rolname IN ($1, $2)),

@@ -172,8 +172,8 @@ func retryWhileBehind(ctx context.Context, f func() error) error {
 func (c *call) servers() []server { return slices.Concat(c.hosts, c.verifyAt) }
 
 // canSkip reports whether an error from servers()[i] can be ignored. A server in the "host" option
-// is allowed to be down, because otherwise no rotation would finish after a failover. That server
-// replays the change when it returns as a standby.
+// is allowed to be down, so that rotations still finish after a failover. The skipped server gets
+// the change through replication when it comes back.
 func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && errors.Is(err, errDown) }
 
 // forEachServer calls f for all servers at the same time, and returns the results in the order of
@@ -192,9 +192,8 @@ func (c *call) forEachServer(f func(server) error) []error {
 // verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
 // privilege closes the session afterwards.
 func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
-	// Do not use the attempt's session name, because openExclusive terminates all sessions with
-	// that name. This session changes nothing, and the administrator might lack the privilege to
-	// terminate it.
+	// Do not use the attempt's session name. openExclusive terminates all sessions with that name,
+	// and the administrator might lack the privilege to terminate this one.
 	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -204,7 +203,8 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	defer s.close()
 	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
 	defer cancel()
-	// Send a query, because a connection pooler logs in to the real server only when it gets one.
+	// Send a query, because a connection pooler does not log in to PostgreSQL until the first
+	// query.
 	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username)
 }
 

@@ -16,28 +16,29 @@ import (
 
 // roleNote records which rotation attempt last changed a role, and in which state it left the role.
 //
-// The same information is encoded in the password's salt (scram.go), but pg_hba.conf may keep a
-// node from reading the salt. So if Hizo is logged in as an administrator, it also writes this line
-// to the role's comment, in the transaction that sets the password:
+// The same information is encoded in the password's salt (scram.go), but pg_hba.conf may prevent a
+// node from reading the salt. So when Hizo is logged in as an administrator, the transaction that
+// sets the password also adds this line to the role's SQL comment:
 //
 //	hizo: attempt=ID mark=a|u|r back=SALT by=OID/HASH
 //
 // ID and SALT are hexadecimal. OID is the administrator role's object ID, and HASH identifies the
-// secret that holds the administrator's credentials (see secretTag). Every role can read comments,
-// but the line contains nothing that the server does not already show to anyone who starts a login.
+// secret that holds the administrator's credentials (see secretTag). Every role can read comments.
+// That is safe, because the line reveals no more than the server shows to anyone who starts a
+// login.
 type roleNote struct {
 	id   [saltIDLen]byte
 	mark mark
-	// restoreSalt is the salt that the old password had before the attempt. A rollback reuses it,
-	// so that the restored SCRAM verifier is identical to the original. A connection pooler with a
-	// copy of the verifier could not log in to the server otherwise.
+	// restoreSalt is the salt of the old password. A rollback reuses the salt to recreate the
+	// original SCRAM verifier, so that a connection pooler's copy of the verifier keeps working.
 	restoreSalt []byte
 }
 
 var noteLine = regexp.MustCompile(`(?m)\n?^hizo: attempt=([0-9a-f]{24}) mark=([aur]) back=((?:[0-9a-f]{2})*) by=\S*`)
 
-// compareAttempt returns a negative number if the note is from an earlier attempt or from none, 0
-// if it is from this attempt, and a positive number if it is from a later one.
+// compareAttempt compares the note's rotation attempt with the given attempt. The result is
+// negative if the note is older or empty, 0 if the attempts are the same, and positive if the note
+// is newer.
 func (n roleNote) compareAttempt(attempt [16]byte) int {
 	if n.mark == markNone {
 		return -1
@@ -76,7 +77,7 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 		r.mark = mark(m[2][0])
 	}
 	if row[1] == "t" || p.pooler {
-		return r, nil // do not read the salt: a login attempt might show a fake one here
+		return r, nil // an expired role or a connection pooler may report a fake salt, so do not read it
 	}
 	r.salt, err = p.server.salt(ctx, name)
 	if p.user != name && (errors.Is(err, errNotScram) || sqlState(err) != "") {
@@ -87,8 +88,8 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	switch id, m := readSalt(r.salt); {
 	case id == r.id && m == r.mark:
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
-		// the salt is more up to date than the comment: the role set its own password, or its
-		// comment was replaced
+		// The note encoded in the salt is newer than the note in the SQL comment. Either the role
+		// set its own password, or the comment was replaced.
 		r.roleNote = roleNote{id: id, mark: m}
 	case r.mark == markApplied:
 		r.roleNote = roleNote{} // the comment is stale: the password that Hizo set was later changed manually

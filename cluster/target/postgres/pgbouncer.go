@@ -41,8 +41,8 @@ const (
 type companionRequest struct {
 	Role     string `json:"role"`
 	Verifier string `json:"verifier"` // the role's new SCRAM verifier; if empty, the request is a dry run
-	// Change identifies the change: the rotation attempt's ID in hex, followed by a letter for its
-	// state (see the mark type). Later changes sort after earlier ones.
+	// Change is the rotation attempt's ID in hex, followed by a letter for the attempt's state (see
+	// the `mark` type). Later changes sort after earlier ones.
 	Change string `json:"change"`
 }
 

@@ -8,9 +8,9 @@
 // logs in as the role itself.
 //
 // Each role carries a note that identifies the rotation attempt that set its password (note.go). A
-// change is one transaction under a lock: it reads the note, decides what to do, and sets both the
-// password and the note. So changes are atomic and idempotent. A delayed call from a former Raft
-// leader finds a newer attempt's note, and fails.
+// change reads the note and updates both the password and the note in one transaction, under a
+// lock. This makes changes atomic and idempotent. A delayed call from a former Raft leader finds a
+// newer attempt's note, and fails.
 //
 // NewUsers creates and drops accounts for leases.
 package postgres
@@ -67,8 +67,8 @@ func (rotator) Check(config map[string]string) error {
 }
 
 // Complete fills in default options. If an administrator is configured, the default mode is two
-// alternating roles, and the user must name both. A guessed name could match an unrelated role,
-// which would then lose its password.
+// alternating roles. The user must name both roles, because a guessed name could overwrite the
+// password of an unrelated role.
 func (rotator) Complete(config map[string]string, _ target.Value) (map[string]string, error) {
 	if config["mode"] != "" || config[target.OptionAdmin] == "" {
 		return config, nil
@@ -142,7 +142,8 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	return err
 }
 
-// set sets the new password, unless this attempt or a later one has changed the role.
+// set applies the new password, unless the role was already changed by this rotation attempt or a
+// later one.
 func (c *call) set(ctx context.Context, s *session) (roleNote, error) {
 	return c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
 		if r.compareAttempt(c.Attempt.ID) >= 0 {
@@ -203,9 +204,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 }
 
 // Fence terminates the attempt's sessions and rolls back its change. With one role, it restores the
-// old password. With two roles, it gives the new role a random password. Fence also marks the
-// attempt as abandoned in the role's note, even if there was nothing to roll back. That mark makes
-// a delayed Apply of the same attempt fail.
+// old password. With two roles, it gives the new role a random password. It always marks the
+// attempt as abandoned in the role's note (see roleNote), so that a delayed Apply fails.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -249,7 +249,7 @@ func (c *call) undo(ctx context.Context, s *session) error {
 	})
 	switch {
 	case errors.Is(err, target.ErrUnchanged), errors.Is(err, errNoRole):
-		return nil // the role is missing or Hizo cannot change it, so Apply changed nothing and never can
+		return nil // the role is missing or Hizo lacks the privilege to change it, so Apply cannot succeed
 	case err != nil, note.compareAttempt(c.Attempt.ID) != 0, note.mark != markUndone, c.companions == nil:
 		return err
 	case c.Accounts == nil && (!c.Old.IsSet() || target.IsRejected(c.verifyLogin(ctx, s.server, c.Old))):

@@ -21,22 +21,25 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// PostgreSQL stores a SCRAM-SHA-256 verifier (RFC 5802, RFC 7677), and accepts a verifier instead
-// of a password. So the server's log contains neither the password nor anything that is enough to
-// log in.
+// PostgreSQL accepts a SCRAM-SHA-256 verifier (RFC 5802, RFC 7677) in place of a password. Hizo
+// sends only the verifier, so the server's log contains nothing that is enough to log in.
 //
-// Hizo chooses the verifier's salt, and the server shows the salt to anyone who starts a login.
-// Hizo uses this to encode in the salt which attempt set the password. The salt is the only
-// metadata that needs no privilege to write and that changes atomically with the password. With an
-// administrator's login, Hizo also stores this information in the role's comment (note.go).
+// The verifier's salt encodes which rotation attempt set the password. The salt is used because
+// writing it needs no privilege, it changes atomically with the password, and anyone who starts a
+// login can read it. When logged in as an administrator, Hizo also stores this information in the
+// role's SQL comment (note.go).
 //
-//	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
+// The salt has three parts:
+//   - the first 12 bytes of the attempt's ID (a UUIDv7, so 6 bytes of time and 42 random bits)
+//   - one byte for the attempt's state (see the `mark` type)
+//   - a checksum: the first 3 bytes of the SHA-256 of a fixed label and the preceding 13 bytes
 
 // scramIterations is the PBKDF2 iteration count, and equals PostgreSQL's default. It is enough
 // because generated passwords have 190 bits of entropy.
 const scramIterations = 4096
 
-// mark is the state in which a rotation attempt left a password. It is encoded in the salt.
+// mark records what a rotation attempt last did to a role's password. The mark is encoded in the
+// password's salt.
 type mark byte
 
 const (

@@ -17,9 +17,10 @@ import (
 // server rejects new logins after the lease expires, even if the Hizo cluster is down.
 //
 // Drop first sets NOLOGIN, so logins fail even if Drop is interrupted. It then terminates the
-// role's sessions. Finally, in every database listed in the "databases" option, it revokes the
-// role's privileges and reassigns the role's objects to the administrator (or to the role named in
-// the "owner" option). If the "revocation" option is set, its statements replace this final step.
+// role's sessions. Finally, it revokes the role's privileges and reassigns the role's objects in
+// every database of the "databases" option. The objects go to the role in the "owner" option, or by
+// default to the administrator. If the "revocation" option is set, its statements replace this
+// final step.
 type users struct{}
 
 // NewUsers returns the target.Users implementation that manages PostgreSQL roles for leases.
@@ -63,8 +64,8 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err != nil {
 		return nil, nil, err
 	}
-	// Terminate any other session with this call's session name. A former Raft leader left it
-	// behind, and it may still hold the lock on the role.
+	// Terminate other sessions that have the same session name. Such sessions were left behind by a
+	// former Raft leader, and may still hold the lock on the role.
 	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
 		s.close()
 		return nil, nil, err
@@ -99,8 +100,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 		}
 		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+
 			validUntil(u)); err != nil || open || c.creation == "" {
-			// skip the "creation" statements if the role could already log in: an earlier call ran
-			// them
+			// If the role could already log in, an earlier call has run the "creation" statements.
 			return err
 		}
 		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
@@ -157,10 +157,8 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 		return err
 	}
 	for _, err := range found.errs {
-		// Some servers could not be checked. Ignore such a server only if it is down and the role
-		// was found on another server. A server that is running may still have sessions of the
-		// role. If the role was found nowhere, the server that is down may have created it just
-		// before a failover.
+		// Ignore a server's error only if the server is down (so it has no sessions) and the role
+		// was found on another server. Otherwise the role or its sessions could be missed.
 		if !errors.Is(err, errDown) || holders == nil {
 			return err
 		}
@@ -193,8 +191,8 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 }
 
 // disableRoleAtStandby waits until the NOLOGIN set by disableRole has replicated to a standby. It
-// then terminates the role's sessions on that standby, because they would stay open after the role
-// is dropped.
+// then terminates the role's sessions on the standby, because dropping a role does not close its
+// sessions.
 func (c *userCall) disableRoleAtStandby(ctx context.Context, s *session) error {
 	err := retryWhileBehind(ctx, func() error {
 		_, open, err := s.role(ctx, c.User.Name)

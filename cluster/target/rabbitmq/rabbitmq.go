@@ -110,8 +110,8 @@ func (c *call) forEachServer(ctx context.Context, f func() error) (err error) {
 	return err
 }
 
-// canSkip reports whether node i is listed in the "host" option and accepts no connections.
-// Skipping such a node is safe, because it copies the users from its cluster when it restarts.
+// canSkip reports whether node i is listed in the "host" option and is down. Skipping the node is
+// safe, because a restarted node copies all users from the rest of the RabbitMQ cluster.
 func (c *call) canSkip(ctx context.Context, i int) bool {
 	if i >= len(c.hosts) {
 		return false
@@ -224,9 +224,9 @@ func (c *call) compare(ctx context.Context, r *target.Report) error {
 	return nil
 }
 
-// settings fetches a list of a user's settings, such as permissions. The list argument is a JSON
-// pointer to the list in the response. The part argument is a JSON pointer to the value to extract
-// from each item. The values are returned as sorted JSON strings, with the "user" field removed.
+// settings fetches a list of a user's settings, such as permissions, and returns the items as
+// sorted JSON strings without the "user" field. `list` is a JSON pointer to the list in the
+// response. `part` is a JSON pointer to the value to keep from each item.
 func (c *call) settings(ctx context.Context, path, username, list, part string) ([]string, error) {
 	body, err := c.adminRequest(ctx, http.MethodGet, path, username, nil)
 	items, _ := jsonapi.At(body, list).([]any)
@@ -286,7 +286,7 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	response, err := c.send(ctx, user, http.MethodGet, "/api/whoami", nil)
 	switch {
 	case response.Matches(responseLoopback) && c.Name == "fence":
-		return nil // count the password as valid: it works from localhost, so the rollback must revoke it
+		return nil // the password works from localhost, so the rollback must treat it as valid and revoke it
 	case err != nil, response.Matches("200 /name="+user.Username, responseNoTag):
 		return err
 	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the reason text depends on the RabbitMQ version
@@ -312,9 +312,8 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }
 
-// setHash sets a user's password hash. It reads the user first, for two reasons. The PUT request
-// replaces the user's tags, so it must repeat them. And if the user did not exist, the PUT would
-// create one without permissions.
+// setHash sets a user's password hash. It reads the user first, because the PUT request would
+// otherwise clear the user's tags, or create a missing user without permissions.
 func (c *call) setHash(ctx context.Context, username, hash string) error {
 	user, err := c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", username, nil)
 	if err != nil {

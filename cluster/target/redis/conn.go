@@ -66,9 +66,9 @@ func (r *connection) auth(ctx context.Context, l target.Login) error {
 	return loginError(ctx, r.Step, r.addr, err, l.Username)
 }
 
-// loginError is like describeError, but for errors that occur before the login has succeeded. It
-// suggests likely causes, because a server that rejects a TLS connection cannot send a Redis error
-// message.
+// loginError is like describeError, but for errors that occur before the login has succeeded. The
+// returned error suggests likely causes, because Redis sends no error message when it rejects a TLS
+// connection.
 func loginError(ctx context.Context, s target.Step, a target.Address, err error, user string) error {
 	op, _ := errors.AsType[*net.OpError](err)
 	switch {
@@ -89,7 +89,7 @@ func (r *connection) close() {
 	_ = r.conn.Close() // no request is pending, so a close error is harmless
 }
 
-// do runs one command. The about argument describes what the command reads or changes, for error
+// do runs one command. The `about` argument describes what the command reads or changes, for error
 // messages.
 func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
 	response, err := r.conn.Do(command, args...)
@@ -214,9 +214,9 @@ func (r *connection) save(ctx context.Context, how string) error {
 	return err
 }
 
-// describeError converts err to a target error. Of the server's message it includes only the first
-// word, which is the Redis error code. The about argument describes what the failed command reads
-// or changes.
+// describeError converts err to a target error. It keeps only the first word of the server's
+// message, which is the Redis error code. The `about` argument describes what the failed command
+// reads or changes.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, about string) error {
 	if err == nil {
 		return nil

@@ -2,9 +2,9 @@
 // password until the old one is retired. Passwords are set and stored as SHA-256 hashes, so no log
 // contains a password. SHA-256 is fast to brute-force, so passwords must be random.
 //
-// Adding a password and removing one are both idempotent, and are safe even if the request is
-// delayed. Apply first checks that the old password is still valid. This prevents an Apply that is
-// delayed past a later rotation from restoring a retired password.
+// Adding and removing a password are idempotent, and are safe even if the request is delayed. Apply
+// first checks that the old password is still valid, so a delayed Apply cannot restore a password
+// that a later rotation has retired.
 //
 // NewUsers returns a target.Users that creates and drops accounts for leases.
 package redis
@@ -111,17 +111,16 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	defer g.close()
 	err = g.each(func(s *node) error {
 		err := c.fence(ctx, s)
-		// A permanent problem that made Apply fail, such as a missing privilege, also makes Fence
-		// fail. If the server rejects the new password, there is nothing to undo, so ignore the
-		// error.
+		// Apply and the rollback can fail for the same permanent reason, such as a missing
+		// privilege. If the server rejects the new password, there is nothing to undo, so ignore
+		// the error.
 		if errors.Is(err, target.ErrPermanent) && target.IsRejected(c.login(ctx, s, c.New)) {
 			return nil
 		}
 		return err
 	})
-	// Report transient connection errors, so that Fence is retried for servers that are down.
-	// Ignore permanent ones: they also kept Apply from changing any server, so there is nothing to
-	// undo.
+	// Return transient connection errors, so that Fence is retried for servers that are down.
+	// Ignore permanent connection errors: Apply hit the same errors and changed nothing.
 	return cmp.Or(err, cmp.Or(slices.DeleteFunc(g.errs, target.IsPermanent)...))
 }
 
@@ -173,8 +172,8 @@ func (s *node) read(ctx context.Context, name string) (err error) {
 	return err
 }
 
-// verifyLogin checks that l can log in to every server. If a replica lacks the password (because
-// the replica is new or has lost it), verifyLogin adds the password there first.
+// verifyLogin checks that the credentials work on every server. If a replica lacks the password
+// (because the replica is new or has lost it), verifyLogin adds the password there first.
 func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error {
 	for _, primaries := range []bool{true, false} {
 		for _, s := range g.servers {
@@ -194,8 +193,8 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 	return nil
 }
 
-// verifyLoginAt checks that l can log in to one server. It returns an error without logging in if
-// the user is disabled or has the nopass flag. A login would prove nothing in those cases: a
+// verifyLoginAt checks that the credentials work on one server. It returns an error without logging
+// in if the user is disabled or has the nopass flag. A login would prove nothing in those cases: a
 // disabled user always gets WRONGPASS, and a nopass user accepts any password.
 func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error {
 	switch {
@@ -221,7 +220,7 @@ func (c *call) login(ctx context.Context, s *node, l target.Login) error {
 	return err
 }
 
-// add adds a password to an account. Like remove, it persists the accounts even if nothing changed,
+// add adds a password to an account. It saves the server's accounts even if nothing changed,
 // because an earlier call may have been interrupted before saving.
 func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 	if !s.account.admits(l) {
@@ -234,9 +233,9 @@ func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 
 func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
 	if s.account.admits(l) {
-		// Redis returns an error when asked to remove a missing password, which can happen if two
-		// addresses lead to the same server. To make the removal idempotent, add (#) and remove (!)
-		// the password in one atomic command.
+		// Removing a missing password is an error in Redis. The password may already be gone if two
+		// addresses lead to the same server. So add (#) and remove (!) the password in one atomic
+		// command, which is idempotent.
 		hash := hashPassword(l.Password)
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
 			return err

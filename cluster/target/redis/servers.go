@@ -20,14 +20,14 @@ import (
 // Redis does not replicate accounts. So each call discovers all servers of the deployment, and
 // changes each of them.
 //
-// Discovery alone would miss a replica that is down, because its primary stops listing it. Hizo
-// itself keeps no list of servers between calls. Instead, it stores the discovered addresses on the
-// Redis servers, as the key patterns of a disabled ACL user that has no commands:
+// Discovery alone would miss a replica that is down, because the primary stops listing such a
+// replica. So Hizo stores the discovered addresses on the Redis servers for later calls. The
+// addresses are written as the key patterns of a disabled ACL user:
 //
 //	user hizo-servers-1a2b3c4d off ~10.0.0.1:6379 ~10.0.0.2:6379 -@all
 //
-// The name of that ACL user is derived from the configured addresses. If the ACL file is copied to
-// another deployment, that deployment uses a different name, and so ignores the stored addresses.
+// The ACL user's name is derived from the configured addresses. If the ACL file is copied to
+// another deployment, the stored list is therefore ignored there.
 
 // maxServers is the maximum number of servers that one call connects to.
 const maxServers = 1000
@@ -179,18 +179,18 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	return g
 }
 
-// hostPattern matches the host names that are accepted in a server's response. The names are
-// restricted because they appear in error messages.
+// hostPattern matches the host names that Hizo accepts from a server. The pattern is strict because
+// the names are copied into error messages.
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,253}$`)
 
 func (r serverOptions) ignores(a target.Address) bool {
 	return slices.ContainsFunc(r.ignored, func(b target.Address) bool { return a.String() == b.String() })
 }
 
-// resolveTrusted checks that a discovered address can be trusted with the administrator's password,
-// and returns the address to connect to. The check is needed because a replica can announce any
-// address. If the address is trusted because of the IP that it resolves to, the result contains
-// that IP instead of the host name. A second DNS lookup then cannot lead to another server.
+// resolveTrusted checks that it is safe to send the administrator's password to a discovered
+// address, and returns the address to connect to. The check is needed because a replica can
+// announce any address. If the check relied on DNS, the result holds the resolved IP address, so a
+// second lookup cannot redirect the connection.
 func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
 	if err != nil {
@@ -282,9 +282,9 @@ func (s *node) findNodes(ctx context.Context) error {
 var replicationLink = regexp.MustCompile(
 	`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
 
-// findReplicas adds the server's primary and replicas to s.neighbors. It uses INFO, which unlike
-// ROLE also lists replicas that are still syncing. It skips INFO on a primary without replicas, so
-// the administrator of a standalone server needs no permission for that command.
+// findReplicas adds the server's primary and replicas to s.neighbors. It uses the INFO command,
+// because ROLE omits replicas that are still syncing. On a primary without replicas it skips INFO,
+// so a standalone server does not have to allow that command.
 func (s *node) findReplicas(ctx context.Context) error {
 	if s.primary {
 		if list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST", "TYPE", "replica")); list == "" {

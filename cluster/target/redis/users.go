@@ -57,8 +57,8 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 
 // change runs one ACL command for the lease's user, and then persists the server's ACL.
 func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
-	// A former Raft leader may have left a connection with the same session name. Kill it before
-	// giving that name to this connection.
+	// Kill any connection that a former Raft leader left behind under this session name. Do so
+	// before SETNAME, or the current connection would be killed too.
 	if err := s.kill(ctx, c.SessionName()); err != nil {
 		return err
 	}

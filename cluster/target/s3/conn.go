@@ -61,9 +61,9 @@ func sanitizeWord(text string) string {
 	return text
 }
 
-// send sends one request, signed with AWS Signature Version 4: an IAM call with this form, or
-// ListBuckets if form is nil. For a status other than 200 it returns both the response and an
-// error.
+// send sends one request, signed with AWS Signature Version 4. It makes an IAM call with the
+// parameters in `form`, or calls ListBuckets if `form` is nil. For a status other than 200 it
+// returns both the response and an error.
 func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url.Values) (a awsResponse, err error) {
 	if !key.IsSet() {
 		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s",
@@ -120,7 +120,8 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	switch {
 	case a.status == http.StatusOK:
 		return nil
-	// check for clock skew first, because IAM reports it with the same code as a wrong key
+	// Check for clock skew first, because IAM uses the same error code for clock skew and for a
+	// wrong key.
 	case time.Since(a.date).Abs() > 15*time.Minute:
 		return c.Transient(nil,
 			"the clocks of %s and of this node differ by more than 15 minutes, so signatures are rejected", to.Host)
@@ -170,8 +171,8 @@ func (c *call) delete(ctx context.Context, id string) error {
 	return nil
 }
 
-// verifyKeyAt returns nil if an endpoint accepts a key. Permissions are checked after the
-// signature, so AccessDenied also shows that the key is valid.
+// verifyKeyAt returns nil if an endpoint accepts a key. An AccessDenied response counts as
+// accepted, because the server checks permissions only after it has verified the signature.
 func (c *call) verifyKeyAt(ctx context.Context, endpoint *url.URL, key target.Login) error {
 	if a, err := c.send(ctx, endpoint, key, nil); a.Code != "AccessDenied" {
 		return err

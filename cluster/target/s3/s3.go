@@ -1,7 +1,6 @@
-// Package s3 rotates the access keys of an IAM user. A user can have two keys at a time. The server
-// generates the new key during Stage, and the key is valid from then on. Retire only deactivates
-// the old key, so an operator can reactivate it. The Stage of the next rotation deletes the old
-// key.
+// Package s3 rotates the access keys of an IAM user. A user can have two keys at a time. The Stage
+// step creates the new key, which is valid immediately. The Retire step only deactivates the old
+// key, so an operator can reactivate it. The next rotation deletes the old key.
 //
 // Delayed calls are harmless, because every change addresses one key by its ID, and no call
 // activates a key.
@@ -130,8 +129,8 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 		return nil, now, err
 	}
 	if c.Name == "stage" && tag.attempt > c.attempt() {
-		// ignore a tag that a later rotation attempt wrote, because the key that it names may be in
-		// use
+		// Ignore a progress tag written by a later rotation attempt, because that attempt's key may
+		// be in use.
 		tag = progressTag{}
 	}
 	var other accessKey
@@ -192,9 +191,9 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create creates an access key. Before and after the request, it records its progress in an IAM
-// user tag (see tagName). It ignores an error from the second tag update, because returning that
-// error would lose the new key.
+// create creates an access key. It updates the progress tag (see tagName) before and after the
+// request. An error from the second update is ignored, because failing at that point would lose the
+// new key.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err
@@ -214,10 +213,9 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	return response.Made, err
 }
 
-// Apply removes the new key's ID from the IAM user tag that tracks progress (see tagName). The key
-// itself is already valid. While the tag names the key, a later Stage would consider the key
-// orphaned and delete it, for example after Hizo is restored from an older backup. That must not
-// happen once jobs use the key.
+// Apply only removes the new key's ID from the progress tag (see tagName), because the key is
+// already valid. A later Stage may delete any key that the tag still names, even if jobs use that
+// key. This could happen after Hizo is restored from an older backup.
 func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "apply")
 	if err != nil {

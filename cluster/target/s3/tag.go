@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// tagName is the IAM user tag in which Stage records its progress. Access keys have no names, so
-// without the tag a key from a crashed leader would be indistinguishable from one created by hand.
-// The value is one of:
+// tagName is the name of the IAM user tag in which Stage records its progress. The tag
+// distinguishes an access key left behind by a crashed Raft leader from a key created by hand. The
+// tag's value is one of:
 //
 //	SECRET ATTEMPT asked TIME   CreateAccessKey is sent next; TIME is in Unix seconds by the server's clock
 //	SECRET ATTEMPT made KEY     the response has come, but the cluster may not have recorded it
@@ -24,9 +24,9 @@ import (
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
 const tagName = "hizo-rotation"
 
-// requestWindow is the longest expected time between writing the tag in state "asked" and the
-// creation of the key. If the response to CreateAccessKey was lost, a key created within this
-// window is probably Hizo's.
+// requestWindow is the longest expected delay between setting the progress tag to "asked" and the
+// server creating the key. If the response to CreateAccessKey is lost, a key created within this
+// window was probably created by Hizo.
 const requestWindow = 10 * time.Second
 
 // progressTag is the parsed value of the IAM user tag tagName. It is zero if the user has no tag

@@ -27,7 +27,8 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 		name, address, _ := strings.Cut(peer, "=")
 		s := &Etcd{User: "root", Password: password}
 		s.authorization = func() string {
-			// fails while authentication is still disabled, when no token is needed
+			// Ignore the error: the login fails until authentication is enabled, and no token is
+			// needed before then.
 			token, _ := s.token(s.User, s.Password)
 			return token
 		}

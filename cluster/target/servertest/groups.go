@@ -20,7 +20,7 @@ func freePortText(t testing.TB) string {
 	return strconv.Itoa(port)
 }
 
-// Await repeats a command until its response contains text.
+// Await repeats a command until its response contains the given text.
 func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	t.Helper()
 	for deadline := time.Now().Add(Timeout); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {
@@ -59,8 +59,8 @@ func StartSentinel(t testing.TB, name string, primary *Redis, replicas ...*Redis
 	return s
 }
 
-// StartRedisCluster starts a Redis Cluster of three primaries. The fourth server is a replica of
-// the first.
+// StartRedisCluster starts a Redis Cluster and returns its four servers: three primaries, followed
+// by a replica of the first primary.
 func StartRedisCluster(t testing.TB) []*Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")

@@ -40,7 +40,7 @@ func StartJupyterHub(t testing.TB) *JupyterHub {
 	return s
 }
 
-// Login returns nil if the hub accepts the token, and otherwise its error.
+// Login returns nil if the hub accepts the token, and the hub's error otherwise.
 func (s *JupyterHub) Login(token string) error {
 	_, err := s.request("token "+token, "GET", "/hub/api/user", nil)
 	return err

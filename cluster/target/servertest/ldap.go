@@ -17,13 +17,13 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// LDAP is an OpenLDAP server (slapd) with the suffix o=test. It logs each operation. An account
-// created with the LDAPLockout policy is locked after two failed logins in a row. Accounts can
-// change their own passwords, and LDAPRotator can change any password. Two kinds of account have
-// extra restrictions:
+// LDAP is an OpenLDAP server (slapd) for tests, with the base DN o=test. It logs each operation.
+// Accounts can change their own passwords, and the LDAPRotator account can change any password. The
+// LDAPLockout policy locks an account after two failed logins in a row. Two name prefixes restrict
+// an account further:
 //
-//	cn=remote…   logs in only from the address LDAPRemote
-//	cn=fixed…    has a password that only root may change
+//   - "cn=remote": the account can log in only from the address LDAPRemote.
+//   - "cn=fixed": only root can change the account's password.
 type LDAP struct {
 	server
 	startTLS bool
@@ -72,8 +72,8 @@ var ldapTemplate = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartLDAP starts a primary for one test. Its port uses StartTLS if startTLS is set, and implicit
-// TLS otherwise.
+// StartLDAP starts a primary LDAP server for one test. The server uses StartTLS if startTLS is
+// true, and implicit TLS (ldaps) otherwise.
 func StartLDAP(t testing.TB, startTLS bool) *LDAP {
 	t.Helper()
 	testenv.Integration(t, "slapd")
@@ -122,7 +122,8 @@ func ldapRole(t testing.TB, dir string, primary *LDAP) {
 	must(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
 }
 
-// Follow restarts the server as a replica of primary, or as a primary if primary is nil.
+// Follow restarts the server as a replica of the given server. If the argument is nil, it restarts
+// as a primary.
 func (s *LDAP) Follow(t testing.TB, primary *LDAP) {
 	t.Helper()
 	s.Stop(t)
@@ -166,8 +167,8 @@ func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) stri
 		attributes["pwdPolicySubentry"] = []string{policy}
 	}
 	s.add(t, dn, attributes)
-	// add one at a time, because OpenLDAP's password policy module accepts only one password per
-	// request
+	// Add the passwords one at a time, because OpenLDAP's password policy module accepts only one
+	// per request.
 	for _, value := range values {
 		r := ldap.NewModifyRequest(dn, nil)
 		r.Add("userPassword", []string{value})
@@ -202,7 +203,7 @@ func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 	return values
 }
 
-// Await waits until a password of the account dn has replicated to this server.
+// Await waits until the account with the given DN has replicated to this server and has a password.
 func (s *LDAP) Await(t testing.TB, dn string) {
 	t.Helper()
 	for deadline := time.Now().Add(Timeout); len(s.Values(t, dn,

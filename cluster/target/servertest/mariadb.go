@@ -148,7 +148,7 @@ func (s *MariaDB) Try(user, password string, f func(context.Context, *sql.DB) er
 	defer cancel()
 	err = f(ctx, db)
 	for tries := 0; errors.Is(err, mysql.ErrMalformPkt) && tries < 3; tries++ {
-		err = f(ctx, db) // retry, because the driver misreads one in 256 of the server's ed25519 challenges
+		err = f(ctx, db) // retry, because a driver bug makes one in 256 ed25519 logins fail
 	}
 	return errors.Join(err, db.Close())
 }

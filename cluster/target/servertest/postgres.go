@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Postgres is a PostgreSQL server. It accepts connections with and without TLS, and only
-// SCRAM-SHA-256 passwords. It logs every statement and every connection.
+// Postgres is a PostgreSQL server for tests. TLS is optional, and passwords must use SCRAM-SHA-256.
+// The server logs every statement and every connection.
 type Postgres struct {
 	server
 	User, Password string // the superuser's credentials

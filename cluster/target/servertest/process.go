@@ -41,8 +41,8 @@ type process struct {
 	stdout *bufio.Reader
 }
 
-// supervise starts a supervisor shell for the server in dir. The command argument is the server's
-// command line. The server itself is not started until process.start is called.
+// supervise starts a supervisor shell for the server in dir. The `command` argument is the server's
+// command line. The server does not run until process.start is called.
 func (a account) supervise(dir, signal string, command ...string) (*process, error) {
 	cmd := exec.Command("/bin/sh", append([]string{"-c", supervisorScript, "supervisor", dir, signal}, command...)...)
 	cmd.SysProcAttr = a.attr()
@@ -127,7 +127,7 @@ func (p *process) tail() string {
 	return strings.Join(lines[max(0, len(lines)-10):], "\n")
 }
 
-// server has the state that all kinds of servers share.
+// server holds the state that is common to all test servers.
 type server struct {
 	Port    int
 	CA      string // PEM certificate of the CA that signed the server's certificate
@@ -136,7 +136,7 @@ type server struct {
 	logs    []string // names of further log files, in addition to "log"
 }
 
-// attempts is the number of ports that the launch method tries before it gives up.
+// attempts is the maximum number of ports on which template.launch tries to start a server.
 const attempts = 5
 
 // Stop stops the server. It keeps its data and its port.

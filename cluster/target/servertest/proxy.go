@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// Proxy is a fault-injecting TCP proxy. It counts the chunks of data that one side (server or
-// client) sends, across all connections. After a chosen number of chunks, it cuts or freezes the
-// connections. A test can thus interrupt a call at any of the server's responses.
+// Proxy is a fault-injecting TCP proxy that lets a test interrupt a call at any point. It counts
+// the chunks of data that either the server or the client sends, across all connections. After a
+// chosen number of chunks, it closes or freezes the connections.
 type Proxy struct {
 	Port     int
 	upstream string
@@ -99,8 +99,8 @@ func (p *Proxy) Cut(n int) (met <-chan struct{}) { return p.arm(n, false, false)
 // open even if the client disconnects, as if the client's machine were paused.
 func (p *Proxy) Freeze(n int) (met <-chan struct{}) { return p.arm(n, true, false) }
 
-// FreezeRequest is like Freeze, but counts the client's chunks. The request that it holds back
-// reaches the server after Thaw.
+// FreezeRequest is like Freeze, but counts the chunks that the client sends. The held-back request
+// reaches the server when Thaw is called.
 func (p *Proxy) FreezeRequest(n int) (met <-chan struct{}) { return p.arm(n, true, true) }
 
 // isClosed reports whether a channel is closed.
@@ -161,9 +161,8 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 	return !p.closed
 }
 
-// pass reports whether a chunk of data may be forwarded, and blocks while the connections are
-// frozen. The `piece` argument is false for EOF, which is not counted as a chunk. The `asked`
-// argument is true if the client is the sender.
+// pass reports whether a chunk of data may be forwarded. It blocks while the connections are
+// frozen. `piece` is true for data and false for EOF. `asked` is true if the client is the sender.
 func (p *Proxy) pass(piece, asked bool) bool {
 	for {
 		p.mu.Lock()

@@ -68,9 +68,9 @@ func startReceiver(t testing.TB, tpl *template, command func(dir string, port in
 	return s
 }
 
-// listening returns nil if a socket is listening on the port. It reads /proc/net/tcp, because a
-// test connection would be harmful: after a connection without a TLS handshake, the RELP input of
-// rsyslog 8.2302 sometimes drops the next connection.
+// listening returns nil if a socket is listening on the port. It reads /proc/net/tcp instead of
+// connecting, because a connection without a TLS handshake can make rsyslog 8.2302 (RELP input)
+// drop the next connection.
 func listening(port int) error {
 	sockets, err := os.ReadFile("/proc/net/tcp")
 	if err == nil && !strings.Contains(string(sockets), fmt.Sprintf(":%04X 00000000:0000 0A ", port)) {

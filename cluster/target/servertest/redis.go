@@ -42,9 +42,8 @@ var redisTemplate = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartRedis starts a server for one test. The args are passed on to redis-server, for example
-// --sentinel. The server has a configuration file, so that CONFIG REWRITE can persist whether it is
-// a primary or a replica.
+// StartRedis starts a server for one test. It passes args, such as --sentinel, to redis-server. The
+// server has a configuration file, so CONFIG REWRITE can persist the replication settings.
 func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")

@@ -21,9 +21,9 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// S3 is a test deployment of versitygw, an S3-compatible server. It consists of one IAM server and
-// of S3 gateways, which ask the IAM server to check access keys. Like AWS, it allows two keys per
-// user. All servers use HTTPS. Port, Stop, Start and Log refer to the IAM server.
+// S3 is a test deployment of versitygw, an S3-compatible server. The deployment has S3 gateways,
+// and one IAM server that checks their access keys. As in AWS, a user can have two keys. All
+// servers use HTTPS. The Port field and the Stop, Start and Log methods refer to the IAM server.
 type S3 struct {
 	server
 	Gateways []*Gateway
@@ -119,8 +119,8 @@ func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 	return response
 }
 
-// User creates a user that can use S3 and rotate its own keys, with the policy of docs/targets.md.
-// It returns the first key.
+// User creates an IAM user and returns its first access key. The user can use S3 and rotate its own
+// keys, with the policy documented in docs/targets.md.
 func (s *S3) User(t testing.TB, name string) AccessKey {
 	t.Helper()
 	s.IAM(t, "CreateUser", "UserName", name)
@@ -140,8 +140,8 @@ func (s *S3) AllowRotation(t testing.TB, user, pattern string) {
 		allow+`"Action": "iam:TagUser", "Condition": {"ForAllValues:StringEquals": {"aws:TagKeys": "hizo-rotation"}}`)
 }
 
-// Policy sets an inline policy of a user. statement is the policy's only statement, in JSON without
-// the enclosing braces.
+// Policy sets an inline policy of a user. The `statement` argument is the policy's only statement,
+// in JSON without the enclosing braces.
 func (s *S3) Policy(t testing.TB, user, name, statement string) {
 	t.Helper()
 	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument",

@@ -13,9 +13,9 @@
 // testenv).
 //
 // A server stops even if the test panics or is killed. Each server is the child of a shell that
-// reads commands from a pipe, and only the test process holds the other end of that pipe. When the
-// pipe closes, the shell stops the server and deletes its directory. The shell has its own process
-// group, so that Ctrl-C does not kill it before it can clean up.
+// reads commands from the test process through a pipe. When the pipe closes, the shell stops the
+// server and deletes the server's directory. The shell runs in its own process group, so Ctrl-C
+// does not interrupt this cleanup.
 //
 // A server's initial data is created once per test binary, and then copied. So Redis and PostgreSQL
 // start in about 0.1 s, and MariaDB in 0.5 s.
@@ -42,7 +42,7 @@ import (
 // many tests at once are slow.
 const Timeout = 60 * time.Second
 
-// All test servers listen on the address Host. Their TLS certificates are valid for both constants.
+// All test servers listen on Host. Their TLS certificates are valid for both Host and Name.
 const (
 	Host = "127.0.0.1"
 	Name = "localhost"
@@ -81,9 +81,9 @@ func program(pkg, name string, patterns ...string) (string, error) {
 	return "", missing{pkg}
 }
 
-// account is the OS user that a server runs as, normally the user who runs the test. PostgreSQL and
-// MariaDB do not run as root, so if root runs the test, the server's own system user is used
-// instead.
+// account is the OS user that a server runs as, normally the user who runs the test. If the test
+// runs as root, the server's system user is used instead, because PostgreSQL and MariaDB cannot run
+// as root.
 type account struct{ uid, gid int }
 
 func accountFor(name string) (account, error) {
@@ -155,8 +155,8 @@ func (a account) run(path string, args ...string) error {
 	return nil
 }
 
-// freePort returns a free port. Another process may take it before the server does; then the caller
-// tries another port.
+// freePort returns a free port. Another process may take the port before the server binds it, so
+// callers must be ready to retry.
 func freePort() (int, error) {
 	l, err := net.Listen("tcp4", Host+":0")
 	if err != nil {

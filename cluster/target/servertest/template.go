@@ -7,9 +7,8 @@ import (
 	"path/filepath"
 )
 
-// template is the initial data directory of a server. Each server gets a copy of it. The template
-// has its own supervisor process, which runs no server and only deletes the directory when the test
-// binary exits.
+// template is an initial data directory that is copied for each server. A supervisor process
+// deletes the template directory when the test binary exits.
 type template struct {
 	account
 	dir        string

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// Options tests how a target validates its options. Each key of cases is a space-separated list of
-// name=value pairs, which are added to a valid "host" option. The map value is a substring of the
+// Options tests how a target validates its options. Each key in `cases` is a space-separated list
+// of name=value options, which are added to a valid "host" option. Each value is a substring of the
 // expected error, or "" if the options are valid.
 func Options(t *testing.T, to target.Target, cases map[string]string) {
 	t.Helper()
@@ -32,9 +32,9 @@ func Options(t *testing.T, to target.Target, cases map[string]string) {
 	}
 }
 
-// VerifiesCurrent tests a target that calls user-supplied code, such as a webhook. The target must
-// ask that code to verify the secret's current value (a.Old) in Stage and in a dry run, but not if
-// a.Reset is set. The `valid` argument says whether the code accepts that value.
+// VerifiesCurrent tests a target that calls a user-supplied hook, such as a webhook. Stage and
+// DryRun must ask the hook to verify the secret's current value (a.Old), unless a.Reset is set. The
+// `valid` argument says whether the hook accepts a.Old.
 func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid bool) {
 	t.Helper()
 	a.New = nil

@@ -25,28 +25,28 @@ type Subject struct {
 	Server Server
 
 	Overlap bool // whether the old credentials stay valid until Retire is called
-	// Through returns config, changed to connect to the given port, where a test proxy listens. If
-	// Through is nil, the tests set the "port" option.
+	// Through returns the options for connecting through a test proxy on the given port. If Through
+	// is nil, the tests set the "port" option.
 	Through func(config map[string]string, port int) map[string]string
 
 	// External is set if the target changes credentials on a real server. The tests then expect
 	// Login to reject invalid credentials, and expect Target.Fence to roll back an unfinished
 	// rotation.
 	External bool
-	// Stride makes the integration tests inject a fault only at every Stride-th server response. If
-	// it is 0, or with HIZO_TEST_ALL=1, they inject a fault at every response.
+	// Stride speeds up the integration tests: they inject a fault at only one in every Stride
+	// server responses. If Stride is 0 or HIZO_TEST_ALL=1 is set, they inject a fault at every
+	// response.
 	Stride int
 
-	// Sessionless is set if the server has no sessions. Target.Fence aborts a rotation by
-	// terminating its sessions, so on such a server a request in flight may still take effect after
-	// Fence.
+	// Sessionless is set if the server has no sessions that Target.Fence could terminate. A request
+	// in flight may then still take effect after Fence has aborted the rotation.
 	Sessionless bool
 	// ServerGenerates is set if the server itself generates the new credentials during
 	// Target.Stage. They are valid from then on, so Target.Apply need not call the server.
 	ServerGenerates bool
-	// Count returns how many credentials the account has on the server. If ServerGenerates is set,
-	// the tests use Count to detect orphaned credentials: the server generated them, but its
-	// response was lost. Count may be nil.
+	// Count returns the number of credentials that the account has on the server. If
+	// ServerGenerates is set, the tests use Count to detect credentials orphaned by a lost
+	// response. Count may be nil.
 	Count func(testing.TB) int
 }
 
@@ -89,7 +89,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 	}
 }
 
-// through returns config, changed to connect through the proxy p.
+// through returns the options for connecting through the given proxy.
 func (s Subject) through(config map[string]string, p *servertest.Proxy) map[string]string {
 	if s.Through != nil {
 		return s.Through(config, p.Port)
@@ -178,8 +178,8 @@ func (x *rotationTest) rejected(t *testing.T, what string, v target.Value) {
 	}
 }
 
-// notApplied checks that the server rejects the attempt's new value before Apply. The check is
-// skipped if the server generated the value, which is then valid at once.
+// notApplied checks that the server rejects the attempt's new value before Apply. Server-generated
+// values are valid immediately, so the check is skipped for them.
 func (x *rotationTest) notApplied(t *testing.T, a target.Attempt) {
 	t.Helper()
 	if !x.ServerGenerates {
@@ -315,8 +315,8 @@ func abandoned(t *testing.T, x *rotationTest) {
 	x.rejected(t, "the old value", x.First)
 }
 
-// losing is a test scenario for lost responses. It consists of a call that changes the server, the
-// steps before that call, and a check of its effect.
+// losing describes a test scenario in which a server response is lost. It holds the step to
+// interrupt, the steps to run first, and a function that checks the result.
 type losing struct {
 	call   step
 	before []step
@@ -398,8 +398,8 @@ func lostInStage(t *testing.T, x *rotationTest) {
 	})
 }
 
-// frozen freezes the connection of an Apply call at each server response in turn, and leaves the
-// connection open. It checks that a second caller can finish the rotation in the meantime.
+// frozen checks that a second caller can finish a rotation while the first caller's Apply is
+// stalled with its connection open. It stalls Apply at each server response in turn.
 func frozen(t *testing.T, x *rotationTest) {
 	freezing(t, x, (*servertest.Proxy).Freeze, func(t *testing.T, a target.Attempt, thaw func()) target.Value {
 		x.do(t, a, apply, verify)
@@ -410,8 +410,8 @@ func frozen(t *testing.T, x *rotationTest) {
 	})
 }
 
-// fencedOff freezes the connection of an Apply call at each response and at each request in turn.
-// It checks that a second caller can abort the attempt in the meantime.
+// fencedOff checks that a second caller can abort a rotation while the first caller's Apply is
+// stalled. It stalls Apply at each response and at each request in turn.
 func fencedOff(t *testing.T, x *rotationTest) {
 	old := givingUp(t, x, (*servertest.Proxy).Freeze)
 	x.First = old
@@ -433,9 +433,8 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 	})
 }
 
-// freezing freezes the connection of an Apply call at each server response in turn. While the
-// connection is frozen, it calls the `meanwhile` callback, which returns the value that must be
-// valid afterward.
+// freezing stalls an Apply call at each server response in turn, and runs the `meanwhile` callback
+// during each stall. The callback returns the credentials that must be valid afterward.
 func freezing(
 	t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value,
 ) target.Value {
@@ -447,8 +446,8 @@ func freezing(
 		frozen := freeze(proxy, n)
 		err := x.recordError(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
 		met := isClosed(frozen)
-		// Apply can succeed despite the frozen connection. That happens if only the final
-		// disconnect was blocked, because Apply does not wait for it.
+		// Apply still succeeds if the proxy froze only the final disconnect, which Apply does not
+		// wait for.
 		if err != nil {
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at response %d: %v", n, err)

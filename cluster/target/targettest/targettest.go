@@ -97,7 +97,7 @@ func (w *leakDetector) check(t testing.TB, log func(testing.TB) string) {
 	}
 }
 
-// within runs call with a timeout of d.
+// within runs the given function with a timeout.
 func within(t testing.TB, d time.Duration, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -105,7 +105,7 @@ func within(t testing.TB, d time.Duration, call func(context.Context) error) err
 	return call(ctx)
 }
 
-// until runs call, and cancels its context when the `moment` channel is closed.
+// until runs the given function, and cancels its context when the `moment` channel is closed.
 func until(t testing.TB, moment <-chan struct{}, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
@@ -134,9 +134,9 @@ func isClosed(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// forEachResponse calls the `round` callback once for each server response to test, with increasing
-// n. The callback must call the server through the proxy and inject a fault after n responses. The
-// callback returns false if the server call finished before the fault was injected.
+// forEachResponse calls the `round` callback repeatedly, with increasing n. The callback must call
+// the server through the proxy and inject a fault after n responses. The callback returns false if
+// the call finished before the fault was injected.
 func forEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0

@@ -291,8 +291,8 @@ func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 		frozen := freeze(proxy, n)
 		err := m.recordError(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
 		met := isClosed(frozen)
-		// Create can succeed despite the frozen connection. That happens if only the final
-		// disconnect was blocked, because Create does not wait for it.
+		// Create still succeeds if the proxy froze only the final disconnect, which Create does not
+		// wait for.
 		if err != nil {
 			checkTargetError(t, err, m.Kind)
 			if !met {

@@ -1,6 +1,6 @@
 // Package webhook rotates a secret by calling a user-supplied service. It sends one HTTPS POST per
 // rotation step, signed with a shared key (target.SignRequest). The service must follow the
-// contract of target.Target. A request that may have been lost is sent again unchanged. Only the
+// contract of target.Target, because Hizo resends requests that may have been lost. Only the
 // response's status code matters:
 //
 //	2xx                  done

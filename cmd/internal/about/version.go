@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// release and commit are set by the linker in release builds (deploy/release/build.sh). Releases do
-// not use Go's own build information, because it can differ between two clones of the same commit.
+// The `release` and `commit` variables are set by the linker in release builds
+// (deploy/release/build.sh). Go's build information is not used for releases, because it can differ
+// between two clones of the same commit.
 var release, commit string
 
 // Version returns the name of the release. Outside release builds, it returns the module version

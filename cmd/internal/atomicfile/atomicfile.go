@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 )
 
-// Replace atomically replaces path with a new file that fill writes. After a crash, or if fill
-// fails, path holds either the complete old file or the complete new one. The new file has mode
-// 0600 unless fill changes it.
+// Replace atomically replaces path with a new file, whose content the `fill` function writes. After
+// a crash or an error, path holds either the complete old file or the complete new one. The new
+// file has mode 0600 unless `fill` changes it.
 func Replace(path string, fill func(*os.File) error) error {
 	tmp, err := Create(filepath.Join(filepath.Dir(path), ".hizo-"+rand.Text()), 0o600)
 	if err != nil {

@@ -15,8 +15,8 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 // Mkdir creates a directory that no other user can enter. It fails if the path exists.
 func Mkdir(path string) error { return os.Mkdir(path, 0o700) }
 
-// CopyAccess gives f the owner and group of the file at the path `from`. Only root can change a
-// file's owner, so for other users f keeps its owner.
+// CopyAccess gives f the owner and group of the file at the path `from`. Errors are ignored,
+// because only root can change a file's owner.
 func CopyAccess(f *os.File, from string) {
 	var st syscall.Stat_t
 	if syscall.Stat(from, &st) == nil {

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Create opens a new file for reading and writing. It fails if the path exists. Windows has no file
-// modes, so mode selects an ACL. If mode grants nothing to group and others, only this user and the
-// system account get access. Otherwise the file inherits the ACL of its directory.
+// Create opens a new file for reading and writing. It fails if the path exists. If `mode` has no
+// permission bits for group and others, the file's ACL allows only this user and the system
+// account. Otherwise the file inherits the ACL of its directory.
 func Create(path string, mode os.FileMode) (*os.File, error) {
 	if mode&0o077 != 0 {
 		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
@@ -43,10 +43,10 @@ func Mkdir(path string) error {
 	return nil
 }
 
-// private returns path as UTF-16, and security attributes that give access only to this user and
-// the system. The ACL is written in Microsoft's SDDL notation: P blocks inherited entries, FA is
-// full access, and SY is the system account. The flags argument sets the inheritance flags of both
-// ACL entries.
+// The private function returns the path as UTF-16, and security attributes that allow only this
+// user and the system account. The `flags` argument holds the inheritance flags of the ACL entries.
+// In the SDDL string below, P blocks inherited entries, FA is full access, and SY is the system
+// account.
 func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	user, err := windows.GetCurrentProcessToken().GetTokenUser()
 	if err != nil {

@@ -15,8 +15,9 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// CheckAll fails the test for each subcommand or flag that appears in a Markdown page below root
-// but does not exist in the program. It skips the changelog, which also describes earlier releases.
+// CheckAll checks the Markdown files in a directory tree, and fails the test for each subcommand or
+// flag that does not exist in the program. It skips the changelog, which also describes earlier
+// releases.
 func CheckAll(t *testing.T, root string, program *kong.Node) {
 	t.Helper()
 	total := 0

@@ -4,10 +4,10 @@
 //	vendor's certificate ─signs→ endorsement key (EK) ─same TPM→ attestation key (AK)
 //	AK ─certifies→ identity key, wrapping key
 //
-// The prover sends Evidence for the verifier's nonce. The Evidence proves that the vendor certified
-// the EK, and that the AK certified the node's keys. To prove that the EK and the AK are in the
-// same TPM, the verifier then encrypts a secret to the EK and the name of the AK. A TPM can decrypt
-// the secret only if it holds both keys (TPM 2.0 Library, Part 1, "Credential Protection").
+// The verifier sends a nonce, and the prover responds with Evidence. The Evidence proves that the
+// vendor certified the EK, and that the AK certified the node's keys. The verifier then checks that
+// the EK and the AK are in the same TPM. It encrypts a secret that only a TPM with both keys can
+// decrypt (TPM 2.0 Library, Part 1, "Credential Protection").
 //
 // Neither side stores anything, so an interrupted attestation is simply restarted.
 package attest
@@ -24,8 +24,8 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Prover produces the attestation of a node's keys. It is implemented by a TPM-backed seal, and by
-// a connection to a node that has such a seal.
+// Prover produces the attestation of a node's keys. It is either a local TPM-backed seal or a
+// connection to a node that has a TPM.
 type Prover interface {
 	// Certify returns the TPM's signed statements about the node's keys. It returns
 	// ErrNoCertificate if the TPM has no endorsement key certificate, and an error if nonce is
@@ -37,9 +37,8 @@ type Prover interface {
 	Activate(ctx context.Context, c Credential) ([]byte, error)
 }
 
-// Evidence holds a TPM's signed statements about a node's keys. Nothing in it is secret. Its fields
-// hold structures defined in the TPM 2.0 Library, Part 2, each of which names the algorithms that
-// it uses.
+// Evidence holds a TPM's signed statements about a node's keys. It contains no secrets. The TPM
+// structures in its fields are defined in the TPM 2.0 Library, Part 2.
 type Evidence struct {
 	Certificate        []byte // endorsement key certificate, in DER
 	AttestationKey     []byte // public part of the attestation key (TPMT_PUBLIC)
@@ -77,8 +76,9 @@ var (
 	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
 )
 
-// endorsementKey returns the template from which a TPM derives the given endorsement key, and the
-// resulting public area (TCG EK Credential Profile, templates L-1 and L-2).
+// endorsementKey returns the TPM template for the given endorsement key (TCG EK Credential Profile,
+// templates L-1 and L-2). It also returns the key's public area, which is the template with the
+// public key filled in.
 func endorsementKey(public crypto.PublicKey) (template, area tpm2.TPMTPublic, err error) {
 	switch key := public.(type) {
 	case *rsa.PublicKey:

@@ -23,10 +23,10 @@ const (
 // requests never reach the TPM.
 var errTooLarge = errors.New("the request for a proof is too large")
 
-// attestationTemplate returns the template of the attestation key. A TPM derives the same key from
-// it every time, so nothing has to stay loaded between Certify and Activate. The template's Unique
-// field is specific to Hizo, so the key differs from those of other programs, and Activate can't be
-// used to decrypt their credentials.
+// attestationTemplate returns the template of the attestation key. A TPM always derives the same
+// key from this template, so the key need not stay loaded between Certify and Activate. The
+// template's Unique field is specific to Hizo, so that Activate can't decrypt credentials meant for
+// other programs.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
@@ -132,8 +132,8 @@ func activate(t transport.TPM, template tpm2.TPMTPublic, c Credential) ([]byte, 
 	return r.CertInfo.Buffer, nil
 }
 
-// loadEndorsementKey returns the endorsement key that the TPM's certificate is for. It uses a
-// persisted key if there is one, because deriving an RSA key is slow.
+// loadEndorsementKey returns the endorsement key that matches the TPM's certificate. It prefers a
+// copy that is persisted in the TPM, because deriving an RSA key is slow.
 func loadEndorsementKey(t transport.TPM) (tpm2.AuthHandle, error) {
 	cert, err := readCertificate(t)
 	if err != nil {

@@ -39,10 +39,9 @@ type Result struct {
 // half as large.
 const maxPart = 4 << 10
 
-// Verify checks that want.Identity and an HMAC key were both generated in the same TPM, that
-// neither can be exported, and that the TPM comes from a trusted vendor. It calls p.Certify and
-// then p.Activate, and does not trust their results. Each field of the Evidence is limited to 4
-// KiB.
+// Verify checks that the node's identity key (want.Identity) and its HMAC wrapping key were
+// generated in the same TPM and cannot be exported. It also checks that the TPM comes from a
+// trusted vendor. The prover p is not trusted, and each field of its Evidence is limited to 4 KiB.
 //
 // It returns ErrVendor, ErrKey, ErrStatement, ErrCredential, or the error of p.
 func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
@@ -67,8 +66,8 @@ func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 	return result, nil
 }
 
-// challenge verifies the evidence, and encrypts secret to the TPM. The result can be trusted only
-// after the prover has decrypted the secret.
+// challenge verifies the evidence, and encrypts the given secret so that only the attested TPM can
+// decrypt it. The Result can be trusted only after the prover has decrypted the secret.
 func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result, c Credential, err error) {
 	result, public, err := checkCertificate(e.Certificate, want)
 	if err != nil {
@@ -94,8 +93,8 @@ func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
 	if err != nil {
 		return fmt.Errorf("attestation key: %w", err)
 	}
-	// The attestation key must be restricted. A TPM uses a restricted key to sign only statements
-	// that it produced itself, so the prover can't forge one.
+	// The attestation key must have the TPM attribute "restricted". A restricted key signs only
+	// statements that the TPM itself produced, so the prover can't forge a statement.
 	signer, ok := ecdsaKey(area)
 	if !ok || !area.ObjectAttributes.Restricted {
 		return fmt.Errorf("attestation key: %w: it is not a restricted ECDSA key", ErrKey)
@@ -212,9 +211,9 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	if cert.IsCA || names[oidManufacturer] == "" {
 		return Result{}, nil, errors.New("its certificate is not that of an endorsement key")
 	}
-	// The subject alternative name extension is marked critical and holds directory names, which
-	// package x509 does not parse. Mark the extension as handled, or cert.Verify would reject the
-	// certificate. tpmNames has already parsed it.
+	// tpmNames has already parsed the subject alternative name extension, which holds directory
+	// names that package x509 does not support. Mark this critical extension as handled, or
+	// cert.Verify would reject the certificate.
 	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
 		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
 	chains, err := cert.Verify(x509.VerifyOptions{

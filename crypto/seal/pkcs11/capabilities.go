@@ -41,8 +41,8 @@ func hmacTemplate(keyType uint, length int, forbidden ...uint) *template {
 	return &template{needHMAC, p11.CKM_GENERIC_SECRET_KEY_GEN, keyType, length, []uint{p11.CKA_SIGN}, forbidden}
 }
 
-// generate generates a secret key from the template. The key is a persistent token object if stored
-// is true, and a session object otherwise.
+// generate generates a secret key from the template. If `stored` is true, the key is persisted on
+// the HSM token. Otherwise it lasts only as long as the session.
 func (s session) generate(t *template, label string, stored bool) (p11.ObjectHandle, error) {
 	attributes := slices.Concat(
 		[]*p11.Attribute{
@@ -59,8 +59,7 @@ func (s session) generate(t *template, label string, stored bool) (p11.ObjectHan
 }
 
 // capabilities records which kinds of wrapping keys an HSM token supports. Support is detected by
-// creating test keys, because the token's own list of mechanisms is unreliable and does not say
-// which templates, IVs and sizes the token accepts.
+// creating test keys, because the token's own list of mechanisms is unreliable and lacks detail.
 type capabilities struct {
 	aes  bool
 	hmac *template // template for HMAC keys; nil if the token supports none
@@ -118,9 +117,9 @@ func (c *connection) probeTemplate(t *template) error {
 	return nil
 }
 
-// probeKey generates a temporary key for probing. It prefers a session key, which uses no token
-// storage and disappears after a crash. Some tokens, such as YubiHSM 2, support only persistent
-// keys. On those tokens, probeKey first deletes any probe key that a crash left behind.
+// probeKey generates a temporary test key. It prefers a session key, which disappears after a
+// crash. On tokens that support only persistent keys, such as YubiHSM 2, it first deletes any test
+// key that a crash left behind.
 func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	label := s.prefix + probeLabel
 	if object, err := s.generate(t, label, false); err == nil {
@@ -136,10 +135,9 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	return s.generate(t, label, true)
 }
 
-// classifyProbeError determines why the first use of a feature failed. The error code is not
-// enough, because tokens report a missing feature with many different codes, even
-// CKR_GENERAL_ERROR. So if the token still responds to a ping, the feature is assumed to be
-// missing.
+// classifyProbeError determines why the first use of a token feature failed. Tokens report a
+// missing feature with many different error codes, even CKR_GENERAL_ERROR. The feature is therefore
+// assumed to be missing if the token still responds to a ping.
 func (c *connection) classifyProbeError(need string, err error) error {
 	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) ||
 		isSessionLost(err) {

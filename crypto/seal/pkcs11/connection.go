@@ -13,9 +13,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// connection is a login to an HSM token, with its sessions and the handles of its keys. A device
-// error may invalidate the sessions, and with them the key handles, so the whole connection is
-// replaced after any such error.
+// connection is a login to an HSM token, with its sessions and key handles. After a device error
+// the whole connection is replaced, because the sessions and handles may be invalid.
 type connection struct {
 	prefix string
 	slot   uint
@@ -107,10 +106,9 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	return c, nil
 }
 
-// moduleOf returns the module instance that crypto11 has loaded. Loading the module again would not
-// work: p11-kit gives each caller of C_GetFunctionList a separate instance with separate sessions.
-// crypto11 keeps the instance in an unexported field, so moduleOf uses reflection. If a new
-// crypto11 version renames that field, every test of this package fails.
+// moduleOf uses reflection to get the module instance that crypto11 has loaded and keeps in an
+// unexported field. Loading the module a second time would not work, because p11-kit would return a
+// separate instance with separate sessions.
 func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
@@ -170,9 +168,9 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		// NSS reports its version as the slot's hardware version, so use that first. The library
-		// version is only a fallback, because a module loaded through the p11-kit proxy reports the
-		// proxy's version.
+		// Prefer the slot's hardware version, which is where NSS reports its version. The library
+		// version is only a fallback, because the p11-kit proxy replaces it with the proxy's own
+		// version.
 		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {

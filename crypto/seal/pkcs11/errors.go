@@ -32,8 +32,8 @@ const (
 const ckrAEADDecryptFailed = 0x42
 
 // classify maps a PKCS#11 module's error to an error of package seal. The `need` argument names the
-// capability that the failed call used. Unrecognized errors become ErrDevice. That error makes the
-// seal reconnect, which is always safe.
+// capability that the failed call used. Unrecognized errors become ErrDevice, which triggers a
+// reconnect.
 func classify(need string, err error) error {
 	if err == nil {
 		return nil
@@ -61,7 +61,7 @@ func classify(need string, err error) error {
 	return fmt.Errorf("%w (%w)", class, err)
 }
 
-// tokenError returns the PKCS#11 error that err wraps, without the seal error that classify added.
+// tokenError returns the original PKCS#11 error from an error that the `classify` function wrapped.
 func tokenError(err error) error {
 	if code, ok := errors.AsType[p11.Error](err); ok {
 		return code

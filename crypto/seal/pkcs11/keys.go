@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// key refers to the secret key that the HSM token holds for a seal.Handle. The key's type (HMAC or
-// AES) determines the format of its ciphertexts.
+// The `key` type refers to a secret key on the HSM token. The key's algorithm (HMAC or AES)
+// determines the format of its ciphertexts.
 type key struct {
 	name   seal.Handle
 	object p11.ObjectHandle
@@ -26,7 +26,8 @@ func flags(value bool, types ...uint) (list []*p11.Attribute) {
 	return list
 }
 
-// assertSealed returns an error unless a key's attributes forbid the token to export it.
+// assertSealed returns an error unless a key's attributes show that it cannot be exported from the
+// HSM token.
 func assertSealed(attribute func(which uint) ([]byte, error)) error {
 	for which, want := range map[uint]byte{p11.CKA_EXTRACTABLE: 0, p11.CKA_SENSITIVE: 1} {
 		value, err := attribute(which)
@@ -54,9 +55,9 @@ func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	// An empty result may mean that the session was logged out, because the token then hides
-	// private objects. checkAlive detects that case. If it succeeds, search again, because another
-	// connection may have logged in since the first search.
+	// An empty result may mean that the session is logged out and cannot see private keys. Check
+	// that it is logged in, and then repeat the search in case the login happened after the first
+	// search.
 	if err := s.checkAlive(); err != nil {
 		return nil, err
 	}

@@ -75,17 +75,15 @@ func triesLeft(flags uint) string {
 	return "The token does not tell how many tries are left"
 }
 
-// rejection records a wrong PIN, so that the PIN is not retried after a restart. The record is a
-// keyed digest of the PIN's value. Detecting a changed PIN file would not work, because a pipe or a
-// systemd credential is a new file at each start. The rejected PIN may be the correct one with a
-// typo, so its digest must not be stored on the data disk. The record therefore consists of two
-// files:
+// rejection records a keyed digest of a wrong PIN, so that the PIN is not retried after a restart.
+// The digest is kept off the data disk, because a wrong PIN may be close to the correct one. There
+// are two files:
 //
 //	marker   on the data disk                   a random key
 //	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
 //
-// If the marker file exists but the digest file does not, as after a reboot or a crash between the
-// two writes, every PIN is blocked until an operator deletes the marker.
+// The digest file may be missing after a reboot or a crash. If the marker file still exists, every
+// PIN is then blocked until an operator deletes the marker file.
 type rejection struct {
 	marker  string // path of the marker file; empty disables recording
 	pinFile string
@@ -97,8 +95,8 @@ type rejection struct {
 func (r rejection) digestFiles(key []byte) (paths []string) {
 	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // set by systemd
 	dirs := []string{runtime, "/dev/shm"}
-	// Store the digest next to the PIN file only if the PIN file is a regular file. If it is a
-	// pipe, for example, then the PIN never touches that disk, and neither should its digest.
+	// Store the digest next to the PIN file only if the PIN file is a regular file. If the PIN
+	// comes from a pipe, its digest must stay off the disk.
 	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}

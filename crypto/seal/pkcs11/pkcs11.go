@@ -1,21 +1,22 @@
 // Package pkcs11 implements seal.Seal with a PKCS#11 token, such as an HSM. It uses the crypto11
 // library.
 //
-// The token generates the keys as sensitive and not extractable. The seal reads these attributes
-// back before it uses a key. Each wrapping key is either an HMAC-SHA-256 key or an AES-GCM key, and
-// the type determines the format of its ciphertexts (see package seal). Open tests which types the
-// token supports.
+// Keys are generated in the token with the attributes "sensitive" and "not extractable", which the
+// seal verifies before it uses a key. A wrapping key is either an HMAC-SHA-256 key or an AES-GCM
+// key. Each type has its own ciphertext format (see package seal). Open tests which types the token
+// supports.
 //
-// After any error that the caller did not cause, the seal closes its connection to the token. It
-// then reconnects, logs in and looks up its keys. It tries this once within the failed call and
-// again on every later call, so it recovers when the token is available again. It does not
-// reconnect after a rejected PIN, because tokens lock after a few failed logins. It never uses a
-// token with another serial number or identity key. A call that hangs in the module can't be
-// interrupted; its caller gets seal.ErrDevice after Config.Timeout.
+// After any error that the caller did not cause, the seal reconnects to the token. It tries once
+// within the failed call, and again on each later call until it succeeds. It stops trying after a
+// rejected PIN, because tokens lock after a few failed logins. A token with a different serial
+// number or identity key is never used.
 //
-// A process initializes a PKCS#11 module only once, so all its seals share the module and the
-// SOFTHSM2_CONF setting of the first seal. If the process is already logged in to a token, the
-// token does not check the PIN of a second seal.
+// A call that hangs in the PKCS#11 module can't be interrupted. The caller gets seal.ErrDevice
+// after Config.Timeout.
+//
+// All seals in a process share one instance of a PKCS#11 module. The SOFTHSM2_CONF setting of the
+// first seal therefore applies to all of them. A second seal on the same token shares the first
+// seal's login, so its PIN is not checked.
 package pkcs11
 
 import (
@@ -41,9 +42,9 @@ type Config struct {
 	TokenSerial string
 	PINFile     string // file with the PIN (mode 0600), or a pipe such as /dev/fd/3; read once by Open
 
-	// RejectionFile is the path of a file that is written when the token rejects the PIN. Later
-	// calls to Open then do not try that PIN on that token. The file reveals nothing about the PIN.
-	// If RejectionFile is empty, every Open tries the PIN.
+	// RejectionFile is the path of a file that records that the token rejected a PIN, so that Open
+	// does not try the same PIN again. The file reveals nothing about the PIN. If RejectionFile is
+	// empty, every Open tries the PIN.
 	RejectionFile string
 	// Identity is the expected seal.Fingerprint of the identity key. If the token has a different
 	// key or no key, Open returns seal.ErrIdentity and creates nothing. If Identity is empty, Open
@@ -92,9 +93,9 @@ type Seal struct {
 	serial      string
 	description seal.Description
 
-	// objects is locked for writing while a key is created or destroyed, for two reasons. First, a
-	// token would let concurrent calls create two keys with the same label. Second, in SoftHSM
-	// 2.6.1 a search that runs during such a change fails with CKR_GENERAL_ERROR.
+	// The `objects` lock is held exclusively while a key is created or destroyed. This prevents two
+	// keys with the same label. It also prevents concurrent searches, which fail with
+	// CKR_GENERAL_ERROR in SoftHSM 2.6.1.
 	objects sync.RWMutex
 	can     capabilities // key types that the token supports; guarded by the objects lock
 
@@ -192,8 +193,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	return s, nil
 }
 
-// prepare checks that the token is the expected one and supports the keys that a node needs. If
-// both checks pass and the token has no identity key, prepare creates one.
+// prepare checks that the token is the expected one and supports the required key types. It then
+// creates the identity key if the token has none.
 func (s *Seal) prepare(c *connection) (err error) {
 	if err := c.findIdentity(); err != nil {
 		return err
@@ -204,8 +205,8 @@ func (s *Seal) prepare(c *connection) (err error) {
 		}
 	}
 	if s.can, err = c.probeCapabilities(); err != nil {
-		// Testing the capabilities creates temporary keys, so it fails on a token that is full, for
-		// example. Such a token is still usable if it already holds this node's keys.
+		// The capability test creates temporary keys, so it can fail on a full token. The token is
+		// still usable if it already holds this node's keys.
 		if errors.Is(err, seal.ErrDevice) ||
 			c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
@@ -242,8 +243,8 @@ func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 	})
 }
 
-// do runs f on the current connection. If the device fails, do reconnects and retries f once. It
-// does not retry if the first attempt may have taken effect (unknownOutcomeError).
+// do runs f on the current connection. After a device failure, it reconnects and retries f once,
+// unless the first attempt may have taken effect (unknownOutcomeError).
 func (s *Seal) do(ctx context.Context, l semaphore, f func(*connection) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -356,9 +357,8 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	// The key usually exists already, because seal.WriteFile calls CreateKey on every write. Check
-	// for that under the shared lock first, because taking the exclusive lock waits for all other
-	// calls.
+	// Check under the shared lock whether the key exists, because the exclusive lock waits for all
+	// other calls. The key usually does exist: seal.WriteFile calls CreateKey on every write.
 	absent := func(s session) error { return s.checkAbsent(h) }
 	if err := s.read(ctx, absent); err != nil {
 		return err
@@ -387,7 +387,7 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	// Copy the input: after a timeout the call keeps running, while the caller may wipe or reuse
 	// the input.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
-	// if the call is still running, it encrypts zeros, but its result is discarded anyway
+	// A call that has timed out may then encrypt zeros, but its result is discarded anyway.
 	defer clear(plaintext)
 	out := make(chan []byte, 1)
 	err := s.read(ctx, func(s session) error {

@@ -35,12 +35,12 @@ func TestRetry(t *testing.T) {
 		calls   int
 		keeps   bool // whether the connection is kept
 	}{
-		"success":                {[]error{nil}, nil, 1, true},
+		"success":                  {[]error{nil}, nil, 1, true},
 		"a rejection":              {[]error{seal.ErrNoKey}, seal.ErrNoKey, 1, true},
-		"device, then success":   {[]error{seal.ErrDevice, nil}, nil, 2, false},
+		"device, then success":     {[]error{seal.ErrDevice, nil}, nil, 2, false},
 		"device, then a rejection": {[]error{seal.ErrDevice, seal.ErrAuth}, seal.ErrAuth, 2, false},
-		"device twice":           {[]error{seal.ErrDevice, seal.ErrDevice}, seal.ErrDevice, 2, false},
-		"unknown outcome":        {[]error{unknown}, seal.ErrDevice, 1, false},
+		"device twice":             {[]error{seal.ErrDevice, seal.ErrDevice}, seal.ErrDevice, 2, false},
+		"unknown outcome":          {[]error{unknown}, seal.ErrDevice, 1, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := s.Healthy(t.Context()); err != nil {

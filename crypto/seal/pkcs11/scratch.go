@@ -12,9 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Scratch is a namespace for temporary test keys in an HSM token. The keys' labels have the prefix
-// "check-XXXXXXX/", where each X is random, so they cannot collide with the keys of a node or of
-// another Scratch. A Scratch is not safe for concurrent use.
+// Scratch is a namespace for temporary test keys in an HSM token. Their labels have a random prefix
+// of the form "check-XXXXXXX/", so they cannot collide with other keys. A Scratch is not safe for
+// concurrent use.
 type Scratch struct {
 	cfg         Config
 	pin         string
@@ -27,8 +27,8 @@ type Scratch struct {
 // cfg.Identity. It returns ErrConfig, seal.ErrPIN for an empty PIN file, or an error of
 // seal.ReadSecretFile.
 func NewScratch(cfg Config) (*Scratch, error) {
-	// Keep the prefix short, because a YubiHSM 2 limits labels to 40 bytes. The longest label is
-	// this prefix plus the name of a key from seal.ShareHandle.
+	// Keep the prefix short, because a YubiHSM 2 limits a label (the prefix plus the key's name) to
+	// 40 bytes.
 	cfg.KeyPrefix, cfg.Identity = "check-"+rand.Text()[:7]+"/", ""
 	pin, err := cfg.load()
 	if err != nil {
@@ -41,9 +41,9 @@ func NewScratch(cfg Config) (*Scratch, error) {
 // seal with the same keys, until Clear is called. Once the token has rejected the PIN
 // (seal.ErrPIN), later calls do not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
-	// Try the login as a separate step and remember the result, because Clear needs it even if
-	// opening the seal fails later. Clear must delete keys if the login succeeded, and must not
-	// retry a PIN that was rejected.
+	// Log in as a separate step, so that Clear knows whether the login succeeded even if opening
+	// the seal fails. After a successful login, Clear must delete the keys. After a rejected PIN,
+	// it must not log in again.
 	var found seal.Description
 	if err := s.withLogin(func(s session) error { found = s.describe(); return nil }); err != nil {
 		return nil, err
@@ -55,10 +55,9 @@ func (s *Scratch) Open() (*Seal, error) {
 // Describe describes the token that Open logged in to, even if that token can't hold a node's keys.
 func (s *Scratch) Describe() seal.Description { return s.description }
 
-// Clear deletes all keys of the Scratch, including the identity key. Call it even after Open has
-// failed. Before calling it, close the seals that Open returned, because a canceled call may still
-// be creating a key. On failure, the returned error wraps the token's error and names the label
-// prefix of the keys that may remain.
+// Clear deletes all keys of the Scratch, including the identity key. Call it even if Open failed.
+// Close all seals returned by Open first, because one of them may still be creating a key. If Clear
+// fails, its error wraps the token's error and names the label prefix of the remaining keys.
 func (s *Scratch) Clear() error {
 	if !s.used {
 		return nil

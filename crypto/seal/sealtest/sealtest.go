@@ -27,8 +27,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Device is an initially empty key store for one test. After the seal was closed, Open can be
-// called again, and returns a seal with the same keys.
+// Device is an initially empty key store for one test. Calling Open again after closing the seal
+// returns a seal with the same keys.
 type Device struct {
 	Open func(t *testing.T) seal.Seal
 }

@@ -70,17 +70,17 @@ var labelText = regexp.MustCompile(`^[A-Za-z0-9_-]{1,32}$`)
 // process-wide.
 var mu sync.Mutex
 
-// Provision creates a token in dir and writes its random PIN to a file. It returns the existing
-// token if dir has one with this label. All tokens in dir share one configuration, so a process can
-// use several of them. It returns ErrLabel, ErrNotInstalled, ErrBusy, and the errors of the module
-// and of package os.
+// Provision creates a token in dir and writes the token's random PIN to a file. If dir already has
+// a token with this label, Provision returns that token. A process can use all tokens in dir at
+// once. The possible errors are ErrLabel, ErrNotInstalled, ErrBusy, and errors from SoftHSM2 or
+// package os. The directory contains:
 //
 //	dir/softhsm2.conf  dir/tokens/  dir/<label>.pin
 //
-// Provision does not run softhsm2-util, because that would show the PIN in the list of processes.
-// The PIN of the security officer is random and stored nowhere, so nobody can change the user's
-// PIN. A crash can leave a PIN file without a token, and the next call then replaces the file. A
-// crash can also leave a token without a PIN, which the next call reports as an error.
+// Provision does not run softhsm2-util, which would expose the PIN in the process list. The
+// security officer's PIN is random and is not stored, so nobody can reset the user's PIN. After a
+// crash, the next call replaces a PIN file that has no token, but returns an error for a token that
+// has no PIN.
 func Provision(dir, label string) (Token, error) {
 	return provision(dir, label, nil)
 }
@@ -194,8 +194,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	return t, nil
 }
 
-// load loads the SoftHSM2 module and initializes it with the given configuration file, unless this
-// process has already initialized the module.
+// load loads the SoftHSM2 module and initializes it with the given configuration file. A module
+// that is already initialized keeps its configuration.
 func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	ctx := pkcs11.New(module)
 	if ctx == nil {

@@ -30,8 +30,10 @@ type TPM struct {
 	// connection at a time, and other connections wait.
 	Socket string
 
-	dir     string
-	temp    string // temporary directory for the socket, used if a socket path in dir would be too long
+	dir string
+	// temporary directory for the socket, used if the state directory's path is too long for a
+	// socket
+	temp    string
 	process *os.Process
 	done    chan struct{} // closed when the process has ended
 }
@@ -59,7 +61,7 @@ func Start(dir string) (*TPM, error) {
 	}
 	t := &TPM{dir: dir, Socket: filepath.Join(dir, "socket")}
 	if len(t.Socket) > maxSocketPath {
-		// not $TMPDIR, whose path may also be too long for a socket
+		// Use /tmp, because the path of $TMPDIR may also be too long for a socket.
 		if t.temp, err = os.MkdirTemp("/tmp", "hizo-swtpm"); err != nil {
 			return nil, err
 		}

@@ -19,13 +19,13 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// MaxPCR is the highest number of a platform configuration register (PCR). PCRs count from 0.
+// MaxPCR is the highest platform configuration register (PCR) number. The lowest is 0.
 const MaxPCR = 23
 
 const (
 	approvalAlgorithm = "ecdsa-p256-sha256"
-	// policyRef is included in the signed data of each approval, so that a signature made for
-	// another program is not a valid approval.
+	// policyRef is signed as part of each approval, so that a signature created for another program
+	// cannot serve as an approval.
 	policyRef = "hizo/seal/tpm/boot/v1"
 )
 
@@ -78,8 +78,8 @@ func (s BootState) policy() tpm2.PolicyPCR {
 	return tpm2.PolicyPCR{Pcrs: selectPCRs(pcrs...), PcrDigest: tpm2.TPM2BDigest{Buffer: sum.Sum(nil)}}
 }
 
-// digests returns two digests: that of the TPM policy for this boot state, and the one that must be
-// signed to approve the state (TPM 2.0 Library, Part 3, section 23.16).
+// digests returns the TPM policy digest for this boot state, and the digest that an approver must
+// sign to approve the state (TPM 2.0 Library, Part 3, section 23.16).
 func (s BootState) digests() (policy, signed []byte, err error) {
 	policy, err = policyDigest(s.policy())
 	sum := sha256.Sum256(slices.Concat(policy, []byte(policyRef)))
@@ -95,10 +95,10 @@ func policyDigest(command tpm2.PolicyCommand) ([]byte, error) {
 	return calculator.Hash().Digest, err
 }
 
-// Approve signs a boot state for TPM2_PolicyAuthorize (TPM 2.0 Library, Part 3, section 23.16). It
-// needs no TPM. The approval never expires, and is valid for all seals that have this key as their
-// Boot.Approver. It returns an error if key is not a P-256 key. The result is one line, which ends
-// with the signature values r and s as 64 hex digits each:
+// Approve returns a signed approval of a boot state, for use with TPM2_PolicyAuthorize (TPM 2.0
+// Library, Part 3, section 23.16). It needs no TPM, and returns an error unless the key is a P-256
+// key. The approval never expires, and is valid for every seal whose Boot.Approver is this key. The
+// result is one line, in which R and S are the ECDSA signature values, 64 hex digits each:
 //
 //	STATE ecdsa-p256-sha256 RS
 func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {

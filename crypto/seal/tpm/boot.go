@@ -9,9 +9,9 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Boot binds a seal to the machine's boot state, which is the values of a set of PCRs. The TPM then
-// releases the password of the seal's keys only if the current PCR values have been signed with the
-// Approver key. The check happens only once, in Open.
+// Boot binds a seal to the machine's boot state, as measured by a set of PCRs. The TPM releases the
+// password of the seal's keys only if the Approver key has signed the current PCR values. This is
+// checked only once, in Open.
 type Boot struct {
 	// P-256 key that verifies approvals; can't be changed after the seal is created
 	Approver  *ecdsa.PublicKey
@@ -34,9 +34,9 @@ func (e *BootError) Error() string {
 		"where the approver's key is, and add its output to %s", e.State, e.Approvals)
 }
 
-// bound holds the password of the seal's keys, if the seal is restricted to approved boot states.
-// The password is stored as a TPM sealed data object, whose policy is TPM2_PolicyAuthorize with the
-// approver's key.
+// The `bound` type holds the password of the seal's keys when the seal is restricted to approved
+// boot states. The password is stored as a TPM sealed data object. That object's policy is
+// TPM2_PolicyAuthorize with the approver's key.
 type bound struct {
 	Parent   []byte `json:"parent"`   // TPM name (hash) of the storage key that encrypts Password
 	Approver []byte `json:"approver"` // TPM name (hash) of the approver's key
@@ -77,8 +77,8 @@ func (c *conn) bind(parent storage) (*bound, error) {
 	return &bound{parent.Name, name.Buffer, sealed}, err
 }
 
-// readPassword returns the password that protects the seal's keys. It comes from the state file,
-// unless the seal is bound to the boot state, in which case the TPM must release it.
+// readPassword returns the password that protects the seal's keys. If the seal is bound to the boot
+// state, the TPM must release the password. Otherwise it is read from the state file.
 func (c *conn) readPassword() (password []byte, err error) {
 	if (c.state.Bound == nil) != (c.cfg.Boot == nil) {
 		return nil, ErrBinding
@@ -137,8 +137,8 @@ func (c *conn) unseal() ([]byte, error) {
 	return r.OutData.Buffer, nil
 }
 
-// verifyApproval has the TPM verify the signature that approves a boot state. It returns a
-// TPM2_PolicyAuthorize command that carries the TPM's proof of that verification (a ticket).
+// verifyApproval asks the TPM to verify the signature that approves a boot state. It returns a
+// TPM2_PolicyAuthorize command that contains the resulting verification ticket.
 func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	public, name, err := c.cfg.Boot.approver()
 	if err != nil {

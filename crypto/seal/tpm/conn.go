@@ -20,9 +20,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// conn is a Seal's open connection to the TPM device for one operation. It implements go-tpm's
-// transport.TPM. Nothing stays loaded in the TPM between operations, so a restart of the TPM or of
-// its resource manager loses nothing.
+// conn is a connection to the TPM device that lasts for one operation. It implements go-tpm's
+// transport.TPM. Nothing stays loaded in the TPM between operations, so the seal survives a restart
+// of the TPM.
 type conn struct {
 	*Seal
 	device io.ReadWriteCloser
@@ -95,20 +95,19 @@ func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
 	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
 }
 
-// authorize returns the authorization for one command that uses a key or the NV index. The session
-// needs no salt, because its session keys are derived from a random password that can't be guessed.
+// authorize returns the authorization for one command that uses a key or the NV index. The TPM
+// session needs no salt, because the password is random and can't be guessed.
 func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
 
-// flush unloads a key or a session. If that fails, the resource manager or the next call of sweep
-// unloads it.
+// flush unloads a key or a session from the TPM. Errors are ignored, because the TPM's resource
+// manager or the next call to conn.sweep unloads leftovers.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
 // sweep unloads the keys and sessions that an interrupted operation left in the TPM, which has room
-// for only three of each. This does not affect other programs. If the TPM is behind a resource
-// manager, other programs' handles are not visible here. Otherwise only one program can use the TPM
-// at a time.
+// for only three of each. This cannot affect other programs: either a resource manager hides their
+// handles, or this program has exclusive use of the TPM.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
 		loaded, _ := c.handles(kind) // if the TPM has failed, the next command reports it
@@ -146,8 +145,8 @@ func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Verify the key by computing its TPM name, a hash of its public part. The response also
-	// contains a name, but that can't be trusted, because the response is not authenticated.
+	// Verify the key by computing its TPM name, a hash of its public part. Do not trust the name in
+	// the response, which is not authenticated.
 	if name, err := tpm2.ObjectName(public); err != nil || !bytes.Equal(name.Buffer, key.Name) {
 		return nil, ErrOtherTPM
 	}

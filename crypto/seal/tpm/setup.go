@@ -190,11 +190,11 @@ func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error
 	return explainOwnerError(err)
 }
 
-// storage is the machine's storage key: the parent of other keys. It has no password, and other
-// programs use it too.
+// The `storage` type is the TPM's storage key, the parent of the seal's keys. The storage key has
+// no password, and other programs use it too.
 type storage struct {
 	object
-	salt tpm2.AuthOption // session option that adds a salt which only this TPM can decrypt
+	salt tpm2.AuthOption // option that salts a TPM session with a secret that only this TPM can decrypt
 }
 
 func (s storage) use(options ...tpm2.AuthOption) tpm2.AuthHandle {
@@ -238,8 +238,8 @@ type blob struct {
 	Private []byte `json:"private"`
 }
 
-// create creates a key, or a sealed data object if data is set. Loading the result is a separate
-// step, because some TPMs lack the combined TPM2_CreateLoaded command.
+// create creates a key, or a sealed data object if the `data` argument is set. It does not load the
+// result, because some TPMs lack the TPM2_CreateLoaded command.
 func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),

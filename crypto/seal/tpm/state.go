@@ -31,7 +31,8 @@ type state struct {
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Identity   object `json:"identity"`
 	Wrapping   object `json:"wrapping"`
-	// handle of the TPM's nonvolatile storage (NV index) that holds the key for Table
+	// handle of the NV index (nonvolatile TPM storage) that holds the key that encrypts the Table
+	// field
 	Index tpm2.TPMHandle `json:"index"`
 	// Password protects the identity key, the wrapping key and the NV index. It is empty if Bound
 	// is set, because Bound then holds the password.
@@ -74,8 +75,7 @@ func (s state) write(path string) error {
 }
 
 // indexMarker returns a value that distinguishes this seal's NV index from other indexes. The value
-// is stored in the index's AuthPolicy field. That field is free for this purpose, because the index
-// does not use policy authorization.
+// is stored in the index's AuthPolicy field, which is otherwise unused.
 func (s state) indexMarker() []byte {
 	sum := sha256.Sum256(s.Identity.Name)
 	return sum[:]
@@ -148,9 +148,9 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable encrypts the table of salts under a new key, and writes a new state file with it. It
-// then stores the key in the TPM's NV index. That write is the commit point: before it only the old
-// state file is valid, and after it only the new one.
+// writeTable encrypts the salts under a new key and writes them to a new state file. It then
+// commits the change by storing that key in the TPM's NV index. From then on, only the new state
+// file is valid.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {
@@ -184,8 +184,8 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 
 func (s *Seal) nextFile() string { return s.cfg.File + ".next" }
 
-// install renames the file at path to the state file's path, and syncs the directory. The two paths
-// may be the same.
+// install renames the file at path to the state file, and syncs the directory. If path already is
+// the state file, only the sync has an effect.
 func (s *Seal) install(path string) error {
 	if err := os.Rename(path, s.cfg.File); err != nil {
 		return err

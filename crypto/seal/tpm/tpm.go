@@ -1,10 +1,10 @@
 // Package tpm implements seal.Seal with a TPM 2.0. It talks to the TPM directly, without PKCS#11
 // and without a PIN. DESIGN.md explains why.
 //
-// The TPM stores an identity key (P-256), a wrapping key (HMAC-SHA-256), and a 32-byte key in
-// nonvolatile storage (an NV index). All seal.Handle values share the one wrapping key, but each
-// has its own random salt. The table of salts is in the state file, encrypted under the key in the
-// NV index. Wrap produces ciphertexts in seal.FormatHMAC.
+// The TPM stores an identity key (P-256) and a wrapping key (HMAC-SHA-256). Each seal.Handle
+// combines that one wrapping key with its own random salt. The state file holds the table of salts,
+// encrypted with a 32-byte key. That key is kept in an NV index (the TPM's nonvolatile storage).
+// Wrap produces ciphertexts in seal.FormatHMAC.
 //
 // What a crash leaves behind:
 //
@@ -76,7 +76,7 @@ type Seal struct {
 	description seal.Description
 
 	turn, signing, wrapping, proving semaphore
-	// when the TPM was sent the command that it has not responded to yet; nil if none
+	// time at which the oldest unanswered command was sent to the TPM; nil if there is none
 	pendingSince atomic.Pointer[time.Time]
 
 	// The following fields are guarded by the turn semaphore.
@@ -123,10 +123,9 @@ func Open(cfg Config) (*Seal, error) {
 	return s, nil
 }
 
-// OpenScratch creates a temporary seal for testing the TPM, with the state file
-// cfg.File+".scratch". It does not touch the regular seal in cfg.File, which another process may
-// have open. The caller deletes the temporary seal with Seal.Remove. The next OpenScratch removes
-// any leftovers. It returns the errors of Remove and Open.
+// OpenScratch creates a temporary seal for testing the TPM, replacing any earlier temporary seal.
+// Its state file is cfg.File+".scratch", so the regular seal is not affected. The caller must
+// delete the temporary seal with Seal.Remove. The errors are those of Remove and Open.
 func OpenScratch(cfg Config) (*Seal, error) {
 	cfg.File, cfg.Boot = cfg.File+".scratch", nil
 	if err := Remove(cfg); err != nil {
@@ -139,8 +138,8 @@ func OpenScratch(cfg Config) (*Seal, error) {
 // function Remove.
 func (s *Seal) Remove() error { return errors.Join(s.Close(), Remove(s.cfg)) }
 
-// Remove deletes a seal permanently: its keys and NV index, if this TPM has them, and then its
-// files. The machine's storage key stays. A missing seal is not an error.
+// Remove permanently deletes a seal's keys and NV index from the TPM, and then deletes the seal's
+// files. The TPM's shared storage key is kept. A missing seal is not an error.
 //
 // It returns seal.ErrInUse if the seal is open, ErrOwner, ErrFile, ErrAccess, seal.ErrPermissions
 // or seal.ErrDevice.
@@ -282,7 +281,8 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// change applies edit to the table of salts, and stores the table if a handle was added or deleted.
+// change calls the `edit` function on the table of salts, and stores the table if a handle was
+// added or deleted.
 func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Handle][]byte) error) error {
 	if err := h.Check(); err != nil {
 		return err
@@ -304,8 +304,8 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	})
 }
 
-// Healthy implements seal.Seal. Even under load, it waits for at most one signature, one wrap and
-// one attestation step to finish. It returns the errors documented on the Seal type.
+// Healthy implements seal.Seal. Under load, at most one signing, one wrapping and one attestation
+// operation can be ahead of it in the queue. It returns the errors documented on the Seal type.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err

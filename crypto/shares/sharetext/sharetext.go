@@ -1,5 +1,5 @@
-// Package sharetext encodes shares as text. It treats a share as opaque bytes, so that the client
-// can read one without linking package shares and its libraries.
+// Package sharetext encodes Shamir shares as text. It treats a share as opaque bytes, so that the
+// client need not import the `shares` package and its dependencies.
 //
 //	text: bech32m (BIP 350) with the human-readable part "hizoshare"
 package sharetext
@@ -30,8 +30,8 @@ var ErrText = errors.New(
 
 // Encode returns the bech32m text (BIP 350) of a share, which must have Size bytes. The text has
 // 112 characters and is secret. Its checksum always detects up to three mistyped characters, and
-// detects more than three with a probability of 1 - 2^-30. Encode passes on errors from package
-// bech32, but none occur for a share of the right size.
+// detects larger errors with a probability of 1 - 2^-30. Encode does not fail for a share of the
+// right size.
 func Encode(share []byte) (string, error) {
 	groups, err := bech32.ConvertBits(share, 8, 5, true)
 	if err != nil {
@@ -41,10 +41,9 @@ func Encode(share []byte) (string, error) {
 	return bech32.EncodeM(hrp, groups)
 }
 
-// Decode returns the Size bytes of a share, which the caller wipes. It ignores surrounding white
-// space. It returns ErrText for a wrong length, prefix or checksum. The error never quotes the
-// input. The errors of package bech32 are not passed on, because they would print the correct
-// checksum of a mistyped share.
+// Decode parses the text form of a share, ignoring surrounding white space. The caller wipes the
+// result, which has Size bytes. A wrong length, prefix or checksum causes ErrText. Errors never
+// quote the input or wrap a bech32 error, which could reveal the share's checksum.
 func Decode(text string) ([]byte, error) {
 	text = strings.TrimSpace(text)
 	if len(text) != textSize {

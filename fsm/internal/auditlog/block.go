@@ -13,8 +13,8 @@ import (
 // log's Merkle tree.
 const (
 	blockLevel = 8
-	// BlockSize is the number of records in a block. It must not exceed 256, because a record
-	// refers to each of its column values by a one-byte index.
+	// BlockSize is the number of records in a block. It must not exceed 256, because a block uses
+	// one-byte indexes to refer to its records' field values.
 	BlockSize   = 1 << blockLevel
 	blockFormat = 1
 )
@@ -24,7 +24,7 @@ const (
 	columnPrincipal = iota
 	columnAction
 	columnResource
-	columnRest // all remaining fields of the record, from Version on
+	columnRest // all remaining fields, from Record.Version to Record.Parts
 	columns
 )
 
@@ -34,9 +34,10 @@ const (
 //	public:  format ‖ 4 × { byte length of texts ‖ texts ‖ 256 × one-byte index into texts } ‖ 256 × { index ‖ time }
 //	private: 256 × text
 //
-// Numbers are unsigned varints. Index and time are deltas from the previous record, modulo 2^64.
-// The texts of a column are its distinct values, sorted. Each text is encoded as the length of the
-// prefix that it shares with the previous text, the length of its suffix, and the suffix.
+// Numbers are unsigned varints. A record's Raft index and time are deltas from the previous record,
+// modulo 2^64. "Texts" are the sorted, distinct values of a column. Each text is encoded as the
+// length of the prefix that it shares with the previous text, the number of remaining bytes, and
+// those bytes.
 type block struct {
 	first       uint64 // sequence number of the block's first record
 	columns     [columns]column
@@ -74,8 +75,9 @@ func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 	return *slot
 }
 
-// recentLeaves returns the encoded records of a block from the ring buffer, or nil if any of them
-// is no longer there. The `size` argument is the current number of records in the log.
+// recentLeaves returns the encoded records of the block that starts at record number `first`. It
+// returns nil unless all of them are still in the ring buffer. The `size` argument is the number of
+// records in the log.
 func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	if first < k.since || size-first > uint64(len(k.recent)) {
 		return nil
@@ -165,8 +167,8 @@ func decodeBlock(first uint64, data []byte) (*block, error) {
 	return p, nil
 }
 
-// readColumn reads one column of a block. It returns a reader of the column's distinct values. For
-// each record, it stores the index of the record's value in the `of` array.
+// readColumn reads one column of a block, and returns a reader of the column's distinct values. It
+// sets of[i] to the index of record i's value among them.
 func (d *leafReader) readColumn(of *[BlockSize]byte) leafReader {
 	texts := d.readBytes()
 	d.failed = d.failed || len(d.rest) < BlockSize
@@ -205,8 +207,8 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 	return b
 }
 
-// eachText decodes the output of appendTexts, and calls visit for each text. It accepts at most
-// BlockSize texts. A text is valid only during the call to visit.
+// eachText decodes the output of appendTexts, which may hold at most BlockSize values. It calls
+// `visit` for each value. The `text` slice is valid only until `visit` returns.
 func (d *leafReader) eachText(visit func(i int, text []byte)) {
 	text := make([]byte, 0, 128)
 	for i := 0; len(d.rest) > 0; i++ {

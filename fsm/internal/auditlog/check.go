@@ -39,9 +39,9 @@ func (c *Checker) AddKey(key, value []byte) bool {
 	return true
 }
 
-// Check verifies that the log has all `size` records, and that its search index and hashes are
-// correct. It also compares the log with the `roots` map, which holds the expected Merkle root
-// hashes by tree size. It returns the violations as one joined error.
+// Check verifies that the log has `size` records, and that the log's search index and hashes are
+// correct. The `roots` argument maps tree sizes to the expected Merkle root hashes. Check returns
+// all violations as one joined error.
 func (c *Checker) Check(l *Reader, size uint64, roots map[uint64]tlog.Hash) error {
 	if l.Dropped > min(l.First, l.InBlocks) || max(l.First, l.InBlocks) > size {
 		return fmt.Errorf("the marks are %+v", l.Marks)
@@ -65,8 +65,8 @@ func (c *Checker) reportf(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Errorf(format, args...))
 }
 
-// checkBlocks verifies the data that is derived from each block: its Bloom filter, and the separate
-// copies of records that are exempt from pruning.
+// checkBlocks verifies each block's Bloom filter. It also verifies the separately stored copies of
+// the block's records that are exempt from pruning.
 func (l *Reader) checkBlocks() error {
 	return l.each(prefixIndex, l.Dropped, l.InBlocks, false, func(first uint64, filter []byte) error {
 		p, err := l.readBlock(first)

@@ -17,13 +17,14 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Query selects audit records. For each non-empty list, the corresponding field of a record must
-// match one of the listed names. A name that ends in a slash matches as a prefix.
+// Query selects audit records. A record must match one name in each non-empty list. A name that
+// ends in a slash matches as a prefix. If a record covers several actions (Record.Parts), each
+// action is matched separately.
 type Query struct {
 	Principals, Resources, Actions []string
-	// Where is an optional additional filter. In the record that it receives, only Version,
-	// Decision, Policies, Outcome, Detail, Count and Generation are set. Its result is reused for
-	// all records with the same values in those fields.
+	// Where is an optional additional filter. It receives a Record in which only Version, Decision,
+	// Policies, Outcome, Detail, Count and Generation are set. Its result is cached for records
+	// with the same values in these fields.
 	Where func(Record) bool
 	// Distinct allows the search to skip records that differ from an earlier result only in Seq,
 	// Index, Time and Private. This is best effort, so some duplicates remain. It costs a few bytes
@@ -37,8 +38,8 @@ type Query struct {
 // maxWhereCache is the maximum number of entries in Query.whereCache.
 const maxWhereCache = 1024
 
-// matchesWhere evaluates the q.Where filter. The `text` argument is the encoding of the record
-// fields that the filter may use (see columnRest).
+// matchesWhere reports whether a record passes the q.Where filter. The `text` argument holds the
+// record's encoded fields from Version to Generation.
 func (q *Query) matchesWhere(text []byte) bool {
 	match, known := q.whereCache[string(text)]
 	if known {
@@ -67,16 +68,15 @@ type seenRecords struct {
 	last   [columns]hashedTexts
 }
 
-// hashedTexts caches the hashes of a column's values from the previous block. Consecutive blocks
-// often have the same values, because jobs repeat their reads.
+// hashedTexts caches the hashes of one column's values in the previous block, because consecutive
+// blocks often contain the same values.
 type hashedTexts struct {
 	stored []byte
 	hashes [BlockSize]uint64
 }
 
-// keepNew filters a block's row numbers, keeping only records that were not seen before. Of
-// duplicates within the block, it keeps the newest. The input and the result are both ordered
-// oldest first.
+// keepNew returns the row numbers in `rows` whose records have not been seen before. If the block
+// contains duplicates, only the newest is returned. Both lists are ordered oldest first.
 func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [BlockSize]uint64
@@ -123,51 +123,95 @@ func matchesName[T string | []byte](names []string, text T) bool {
 func (q *Query) matches(r Record) bool {
 	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) &&
 		matchesName(q.Resources, r.Resource)
-	// When a block is searched, the q.Where filter does not receive these fields. Clear them here
-	// too, so that the filter always sees the same input.
-	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil
-	return named && (q.Where == nil || q.Where(r))
+	// Give q.Where only the fields listed here, so that it gets the same input as for records that
+	// are stored in blocks.
+	return named && (q.Where == nil || q.Where(Record{
+		Version: r.Version, Decision: r.Decision, Policies: r.Policies, Outcome: r.Outcome, Detail: r.Detail,
+		Count: r.Count, Generation: r.Generation,
+	}))
 }
 
-// matchingRows scans the unencrypted part of a block, and appends the row numbers of matching
-// records to rows, oldest first. It decodes only the columns that q filters on.
+// visitMatches splits r into one record per action, and visits those that match q, in reverse
+// order.
+func (q *Query) visitMatches(r Record, visit func(Record) error) error {
+	for _, one := range slices.Backward(r.Expand()) {
+		if !q.matches(one) {
+			continue
+		}
+		if err := visit(one); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// matchesPart reports whether any of a record's additional actions (Record.Parts) matches q,
+// ignoring q.Principals. The `text` argument holds the record's encoded fields from Version on. The
+// `parts` argument holds only the encoded Record.Parts.
+func (q *Query) matchesPart(text, parts []byte) (named bool) {
+	eachPartName(parts, func(action, resource []byte) {
+		named = named || matchesName(q.Resources, resource) && matchesName(q.Actions, action)
+	})
+	if !named || q.Where == nil {
+		return named
+	}
+	var r Record
+	rest := leafReader{rest: text}
+	rest.readTrailer(&r)
+	anyone := Query{Actions: q.Actions, Resources: q.Resources, Where: q.Where}
+	return rest.failed || slices.ContainsFunc(r.Expand()[1:], anyone.matches)
+}
+
+// matchingRows scans a block's unencrypted data, and appends the row numbers of the records that
+// match q, oldest first. A record also matches if one of its additional actions (Record.Parts)
+// does. Only the columns that q needs are decoded.
 func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	if err := format.Check("audit block", public, blockFormat); err != nil {
 		return nil, err
 	}
 	d, names := leafReader{rest: public[1:]}, q.names()
-	var excluded [BlockSize]bool
+	// A row matches in two cases. Either the record's own fields match (`excluded` is false), or
+	// the principal and one of Record.Parts match (`otherPrincipal` is false and `byPart` is true).
+	var excluded, otherPrincipal, byPart [BlockSize]bool
+	filtered := len(q.Actions) > 0 || len(q.Resources) > 0 || q.Where != nil
 	for c := range columns {
 		var of [BlockSize]byte
-		var unwanted [BlockSize]bool
+		var unwanted, partWanted [BlockSize]bool
 		texts := d.readColumn(&of)
 		switch {
 		case c < columnRest && len(names[c]) > 0:
 			texts.eachText(func(i int, text []byte) { unwanted[i] = !matchesName(names[c], text) })
-		case c == columnRest && q.Where != nil && slices.Contains(excluded[:], false):
-			texts.eachText(func(i int, text []byte) { unwanted[i] = !q.matchesWhere(text) })
+		case c == columnRest && filtered && slices.Contains(otherPrincipal[:], false):
+			where := q.Where != nil && slices.Contains(excluded[:], false)
+			texts.eachText(func(i int, text []byte) {
+				own, parts := splitTrailer(text)
+				unwanted[i], partWanted[i] = where && !q.matchesWhere(own), len(parts) > 0 && q.matchesPart(text, parts)
+			})
 		}
 		if texts.failed {
 			return nil, format.ErrMalformed
 		}
-		if unwanted == [BlockSize]bool{} {
+		if unwanted == [BlockSize]bool{} && partWanted == [BlockSize]bool{} {
 			continue
 		}
 		for row, i := range of {
-			excluded[row] = excluded[row] || unwanted[i]
+			excluded[row], byPart[row] = excluded[row] || unwanted[i], partWanted[i]
+		}
+		if c == columnPrincipal {
+			otherPrincipal = excluded
 		}
 	}
 	for row := range excluded {
-		if !excluded[row] {
+		if !excluded[row] || byPart[row] && !otherPrincipal[row] {
 			rows = append(rows, row)
 		}
 	}
 	return rows, nil
 }
 
-// publicParts returns a function that reads the unencrypted part of a block. Each result is valid
-// until the next call. The function reuses one iterator, so reading blocks in descending order is
-// much cheaper than calling Reader.get for each.
+// publicParts returns a function that reads the unencrypted data of a block. The data is valid
+// until the function is called again. The function reuses one iterator, which makes it much faster
+// than Reader.get for blocks that are read in descending order.
 func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{
 		LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks),
@@ -213,9 +257,10 @@ func (l *Reader) searchBlock(
 	return p, rows, err
 }
 
-// The search index consists of one Bloom filter per block. A filter holds the block's principals,
-// actions and resources, and their prefixes up to each slash. The false positive rate is about 1%.
-// Changing these parameters requires a new blockFormat.
+// The index is one Bloom filter per block. The filter contains every principal, action and resource
+// in the block, including those in Record.Parts. It also contains each prefix of these names that
+// ends in a slash. The false positive rate is about 1%. Changing these parameters requires a new
+// blockFormat.
 const (
 	filterBitsPerTerm = 10
 	filterProbes      = 6
@@ -228,9 +273,9 @@ func newTerm(column int) term { return term(14695981039346656037).add(byte(colum
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bitPositions returns the term's bit positions in a Bloom filter of the given size in bytes. The
-// positions also depend on the block's first sequence number. Otherwise, a false positive would
-// repeat in every block that contains the same names. The mixing function is that of SplitMix64.
+// bitPositions returns the term's bit positions in a Bloom filter of `size` bytes. The number of
+// the block's first record is mixed in, so that a false positive does not repeat in every block
+// with the same names. The mixing function is SplitMix64.
 func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
 	for i := range positions {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -250,20 +295,45 @@ func (t term) inFilter(first uint64, filter []byte) bool {
 	return true
 }
 
+// appendTerms appends the Bloom filter terms for a name: the whole name, and each prefix that ends
+// in a slash. It skips the prefixes that also begin the previous name (the `before` argument).
+func appendTerms(terms []term, column int, before, name []byte) []term {
+	t, known := newTerm(column), commonPrefixLen(before, name)
+	for i, b := range name {
+		if t = t.add(b); b == '/' && i >= known {
+			terms = append(terms, t)
+		}
+	}
+	return append(terms, t)
+}
+
+// partTerms returns the distinct Bloom filter terms for the additional actions (Record.Parts) of a
+// block's records.
+func (p *block) partTerms() (terms []term) {
+	var lastAction, lastResource []byte
+	for _, text := range p.columns[columnRest].texts {
+		_, parts := splitTrailer(text)
+		eachPartName(parts, func(action, resource []byte) {
+			if len(terms) == 0 || !bytes.Equal(action, lastAction) {
+				terms = appendTerms(terms, columnAction, lastAction, action)
+			}
+			terms = appendTerms(terms, columnResource, lastResource, resource)
+			lastAction, lastResource = action, resource
+		})
+	}
+	slices.Sort(terms)
+	return slices.Compact(terms)
+}
+
 func (p *block) filter() []byte {
 	terms := make([]term, 0, 4*BlockSize)
 	for c := range columnRest {
 		var before []byte
 		for _, text := range p.columns[c].texts {
-			t, known := newTerm(c), commonPrefixLen(before, text)
-			for i, b := range text {
-				if t = t.add(b); b == '/' && i >= known {
-					terms = append(terms, t)
-				}
-			}
-			terms, before = append(terms, t), text
+			terms, before = appendTerms(terms, c, before, text), text
 		}
 	}
+	terms = append(terms, p.partTerms()...)
 	filter := make([]byte, 8+len(terms)*filterBitsPerTerm/8)
 	for _, t := range terms {
 		for _, bit := range t.bitPositions(p.first, len(filter)) {
@@ -299,12 +369,15 @@ func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 // Find visits the records in [from, to) that match q, newest first. It skips pruned records, and
 // blocks whose Bloom filter rules out a match. It returns the first error from visit, ctx or
 // Pebble, and format.ErrMalformed for damaged data.
+//
+// A record that covers several actions is split with Record.Expand, and the matching actions are
+// visited in reverse order.
 func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(Record) error) error {
 	from = max(from, l.First)
 	err := l.each(prefixLeaf, max(from, l.InBlocks), to, true, func(_ uint64, leaf []byte) error {
 		r, err := ParseLeaf(leaf)
-		if err == nil && q.matches(r) {
-			err = visit(r)
+		if err == nil {
+			err = q.visitMatches(r, visit)
 		}
 		return cmp.Or(err, ctx.Err())
 	})
@@ -320,6 +393,12 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 	q.whereCache = map[string]bool{}
 	var leaf []byte
 	var known *seenRecords
+	visitRow := func(r Record) error {
+		if len(r.Parts) == 0 {
+			return visit(r) // searchBlock has already checked that r matches
+		}
+		return q.visitMatches(r, visit)
+	}
 	return l.each(prefixIndex, BlockStart(from), min(to, l.InBlocks), true, func(first uint64, filter []byte) error {
 		if len(filter) == 0 {
 			return fmt.Errorf("index of the audit records from %d on: %w", first, format.ErrMalformed)
@@ -341,7 +420,7 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 				continue
 			}
 			leaf = p.appendLeaf(leaf[:0], row)
-			if err := visitParsed(leaf, visit); err != nil {
+			if err := visitParsed(leaf, visitRow); err != nil {
 				return err
 			}
 		}
@@ -349,9 +428,9 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 	})
 }
 
-// BlockIndex reads the block that starts at the given record number. It returns a function that
-// computes the block's Bloom filter, and the block's distinct principals, actions and resources.
-// Benchmarks use it to compare index layouts.
+// BlockIndex reads the block that starts at the given record number. The `filter` result computes
+// the block's Bloom filter. The `names` result lists the block's distinct principals, actions and
+// resources. Benchmarks use BlockIndex to compare index layouts.
 func (l *Reader) BlockIndex(first uint64) (filter func() []byte, names [][][]byte, _ error) {
 	p, err := l.readBlock(first)
 	if err != nil {

@@ -196,9 +196,9 @@ func visitParsed(leaf []byte, visit func(Record) error) error {
 	return visit(r)
 }
 
-// Search returns the number of the first record in [from, to) that satisfies the predicate, or the
-// end of the range if none does. It uses binary search and skips pruned records. The predicate may
-// use only Index and Time.
+// Search returns the number of the first record in [from, to) for which the `reached` function
+// returns true, or the end of the range if there is none. It uses binary search and skips pruned
+// records. The function may read only Record.Index and Record.Time.
 func (l *Reader) Search(from, to uint64, reached func(Record) bool) (seq uint64, failed error) {
 	from = min(max(from, l.First), to)
 	seq = from + uint64(sort.Search(int(to-from), func(i int) bool {

@@ -38,10 +38,53 @@ type Record struct {
 	Outcome   Code
 	Detail    string // human-readable; never contains a secret
 	Count     uint32 // number of attempts that the record represents; at least 1
-	// generation of the key that encrypts Private; 0 if Private is empty or uses the audit public
-	// key
+	// generation of the key that encrypted the Private field; 0 if the field is empty or was
+	// encrypted to the cluster's audit public key
 	Generation uint32
 	Private    []byte // ciphertext of the client's address, claims, reason and request ID
+	Parts      []Part // additional actions of the same command, such as secrets read at login
+
+	// PartNumber is set in the records that Expand creates from Parts: 1 for the first Part, and so
+	// on. It is 0 in all other records, and is not stored.
+	PartNumber uint32
+	whole      *Record // in a result of Expand, the original record; otherwise nil
+}
+
+// Part describes an additional action in a record that covers several actions. All other fields,
+// such as the principal and the time, are those of the record.
+type Part struct {
+	Action   string
+	Resource string
+	Version  uint32
+	Policies []string
+	Detail   string
+}
+
+// Expand returns one record for each action of r: first r without its parts, and then one for each
+// part. They all have the same Seq. A record without parts expands to itself.
+func (r Record) Expand() []Record {
+	if len(r.Parts) == 0 {
+		return []Record{r}
+	}
+	whole := r
+	r.Parts, r.whole = nil, &whole
+	all := append(make([]Record, 0, 1+len(whole.Parts)), r)
+	for _, p := range whole.Parts {
+		r.Action, r.Resource, r.Version, r.Policies, r.Detail = p.Action, p.Resource, p.Version, p.Policies, p.Detail
+		r.PartNumber++
+		all = append(all, r)
+	}
+	return all
+}
+
+// Whole is the inverse of Expand: it returns the record as the log stores it, including Parts.
+// Decrypt the Private field with the returned record, because the ciphertext is bound to the stored
+// record's action and resource.
+func (r Record) Whole() Record {
+	if r.whole != nil {
+		return *r.whole
+	}
+	return r
 }
 
 // leafFormat is the first byte of every leaf.
@@ -51,11 +94,14 @@ const leafFormat = 1
 // Merkle tree (RFC 6962 section 2.1), and are included in audit exports. The format is
 //
 //	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
-//	outcome ‖ detail ‖ count ‖ generation
+//	outcome ‖ detail ‖ count ‖ generation [ ‖ parts ]
+//	part: action ‖ resource ‖ version ‖ policies ‖ detail
 //
 // where numbers are unsigned varints in their shortest form. Strings and lists are prefixed with
-// their length.
+// their length. An empty list of parts is left out. If r is a result of Expand, LeafBytes encodes
+// the original record.
 func (r Record) LeafBytes() []byte {
+	r = r.Whole()
 	return r.appendLeaf(make([]byte, 0, 96+len(r.Private)+len(r.Principal)+len(r.Resource)+len(r.Detail)))
 }
 
@@ -69,14 +115,31 @@ func (r *Record) appendLeaf(b []byte) []byte {
 	b = appendPrefixed(b, r.Resource)
 	b = binary.AppendUvarint(b, uint64(r.Version))
 	b = append(b, byte(r.Decision))
-	b = binary.AppendUvarint(b, uint64(len(r.Policies)))
-	for _, p := range r.Policies {
-		b = appendPrefixed(b, p)
-	}
+	b = appendList(b, r.Policies)
 	b = append(b, byte(r.Outcome))
 	b = appendPrefixed(b, r.Detail)
 	b = binary.AppendUvarint(b, uint64(r.Count))
-	return binary.AppendUvarint(b, uint64(r.Generation))
+	b = binary.AppendUvarint(b, uint64(r.Generation))
+	if len(r.Parts) == 0 {
+		return b
+	}
+	const usualPartSize = 64
+	b = binary.AppendUvarint(slices.Grow(b, usualPartSize*len(r.Parts)), uint64(len(r.Parts)))
+	for i := range r.Parts {
+		p := &r.Parts[i]
+		b = appendPrefixed(appendPrefixed(b, p.Action), p.Resource)
+		b = binary.AppendUvarint(b, uint64(p.Version))
+		b = appendPrefixed(appendList(b, p.Policies), p.Detail)
+	}
+	return b
+}
+
+func appendList(b []byte, list []string) []byte {
+	b = binary.AppendUvarint(b, uint64(len(list)))
+	for _, s := range list {
+		b = appendPrefixed(b, s)
+	}
+	return b
 }
 
 // appendPrefixed appends the length of s as an unsigned varint, and then s.
@@ -111,17 +174,70 @@ type leafReader struct {
 func (d *leafReader) readTrailer(r *Record) {
 	r.Version = d.readUint32()
 	r.Decision = Decision(d.readByte())
-	if n := d.readUvarint(); n > uint64(len(d.rest)) {
-		d.failed = true
-	} else if n > 0 {
-		r.Policies = make([]string, n)
-		for i := range r.Policies {
-			r.Policies[i] = d.readString()
-		}
-	}
+	r.Policies = d.readList()
 	r.Outcome = Code(d.readByte())
 	r.Detail = d.readString()
 	r.Count, r.Generation = d.readUint32(), d.readUint32()
+	if len(d.rest) == 0 {
+		return
+	}
+	n := d.readCount()
+	d.failed = d.failed || n == 0 // an empty list must be left out
+	for ; n > 0 && !d.failed; n-- {
+		r.Parts = append(r.Parts, Part{d.readString(), d.readString(), d.readUint32(), d.readList(), d.readString()})
+	}
+}
+
+// splitTrailer splits a record's trailer (the encoded fields from Version on) into the record's own
+// fields and the encoded Record.Parts. It does not allocate.
+func splitTrailer(trailer []byte) (own, parts []byte) {
+	d := leafReader{rest: trailer}
+	d.readUvarint() // version
+	d.readByte()    // decision
+	d.skipList()    // policies
+	d.readByte()    // outcome
+	d.readBytes()   // detail
+	d.readUvarint() // count
+	d.readUvarint() // generation
+	return trailer[:len(trailer)-len(d.rest)], d.rest
+}
+
+// eachPartName calls visit with the action and the resource of each Part in an encoded Record.Parts
+// list.
+func eachPartName(parts []byte, visit func(action, resource []byte)) {
+	d := leafReader{rest: parts}
+	for n := d.readCount(); n > 0 && !d.failed; n-- {
+		visit(d.readBytes(), d.readBytes())
+		d.readUvarint() // version
+		d.skipList()    // policies
+		d.readBytes()   // detail
+	}
+}
+
+// readCount reads the length of a list.
+func (d *leafReader) readCount() int {
+	n := d.readUvarint()
+	if n > uint64(len(d.rest)) {
+		d.failed = true
+		return 0
+	}
+	return int(n)
+}
+
+func (d *leafReader) readList() (list []string) {
+	if n := d.readCount(); n > 0 {
+		list = make([]string, n)
+	}
+	for i := range list {
+		list[i] = d.readString()
+	}
+	return list
+}
+
+func (d *leafReader) skipList() {
+	for range d.readCount() {
+		d.readBytes()
+	}
 }
 
 func (d *leafReader) readUvarint() uint64 {

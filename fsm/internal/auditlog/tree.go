@@ -16,9 +16,9 @@ import (
 // section 2.1). An edge holds the root hashes of these subtrees, indexed by level.
 type edge [64]tlog.Hash
 
-// appendLeaf adds leaf number n with hash h to the tree. It appends to dst the leaf's hash, and the
-// root hash of each subtree that is now complete. These are the hashes that x/mod/sumdb/tlog stores
-// starting at StoredHashIndex(0, n).
+// appendLeaf adds leaf number n, whose hash is h, to the tree. It appends h to dst, followed by the
+// root hash of each subtree that the new leaf completes. The order is the same as in
+// x/mod/sumdb/tlog, starting at StoredHashIndex(0, n).
 func (e *edge) appendLeaf(dst []byte, n uint64, h tlog.Hash) []byte {
 	dst = append(dst, h[:]...)
 	level := 0
@@ -36,8 +36,8 @@ func loadEdge(l *Reader, size uint64) (edge, error) {
 		if size>>level&1 == 0 {
 			continue
 		}
-		// For each set bit of size, the edge holds the root hash of the last complete subtree at
-		// that bit's level.
+		// Each set bit of `size` stands for one complete subtree at that bit's level. Load the root
+		// hash of that subtree.
 		n := int64(size>>level) - 1
 		h, err := l.hash(level, n)
 		if err != nil {

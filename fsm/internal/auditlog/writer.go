@@ -24,8 +24,8 @@ type Writer struct {
 // Reset positions w at the end of a stored log with the given number of records. It returns any
 // error from reading l.
 //
-// Reset is a function rather than a method to keep Pebble's types out of method signatures; see
-// db.Pebble. The same goes for the other functions in this file that take a Reader or a batch.
+// Reset and several other functions in this file are not methods, because Pebble's types in method
+// signatures would slow down builds; see db.Pebble.
 func Reset(w *Writer, l *Reader, size uint64) error {
 	edge, err := loadEdge(l, size)
 	if err == nil {
@@ -135,11 +135,9 @@ func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	return errors.Join(
 		t.set(prefixPrivate, first, k.buffer),
 		t.deleteRange(prefixLeaf, first, first+BlockSize),
-		// Delete the key of record 0 again with every block, to influence Pebble's compaction. This
-		// tombstone makes the key ranges of all new sstables of records overlap, so Pebble merges
-		// them. Without the tombstone, each sstable would overlap only its predecessor. The
-		// sstables would pile up as L0 sublevels, and every database read would have to check each
-		// sublevel.
+		// Write a tombstone for record 0 with every block. The tombstone makes the key ranges of
+		// new sstables overlap, so that Pebble merges them. Unmerged sstables would pile up in
+		// level 0 and slow down every read.
 		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
 	)
 }
@@ -161,9 +159,10 @@ func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 var blockPrefixes = []string{prefixIndex, prefixBlock, prefixPrivate}
 
 // DropBlocks deletes the blocks of the records [from, to). Both bounds must be multiples of
-// BlockSize. So that Merkle proofs remain possible, it keeps a block's leaf hashes if the block
-// contains a record that is exempt from pruning or is listed in the `provable` argument. It returns
-// any error from the reader or the batch.
+// BlockSize. It returns any error from the reader or the batch.
+//
+// The leaf hashes of a block are kept if any of its records still needs Merkle proofs. This applies
+// to the records listed in `provable`, and to records that are exempt from pruning.
 func DropBlocks(t *Tx, committed *Reader, from, to uint64, provable []uint64) error {
 	var needed []uint64
 	for _, seq := range provable {

@@ -22,9 +22,9 @@ type Cache struct {
 // encoded object.
 const overhead = 320
 
-// IdleAfter is the number of cache accesses after which an unused entry is evicted. It is three
-// times the number of entries that fit in a cache of the default size. Without this eviction, old
-// secret versions and expired tokens would eventually fill the cache of every node.
+// IdleAfter is the number of cache accesses after which an unused entry is evicted. The value is
+// three times the number of entries that fit in a default-size cache. Evicting idle entries keeps
+// old secret versions and expired tokens from filling the cache.
 const IdleAfter = 1 << 18
 
 type cached struct {
@@ -44,8 +44,8 @@ func NewCache(limit int) *Cache {
 	return c
 }
 
-// Get returns the cached object for name. The `known` result is false on a cache miss. If it is
-// true and o is nil, the object does not exist in the database.
+// Get returns the cached object with the given name. The `known` result is false on a cache miss. A
+// nil object with `known` set to true means that the object does not exist in the database.
 func (c *Cache) Get(name string) (o any, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -21,7 +21,7 @@ import (
 // DB is a reference-counted Pebble database, so that a read that started before a restore can
 // finish on the old database.
 type DB struct {
-	handle any    // a *pebble.DB; the Pebble function explains why the type is any
+	handle any    // a *pebble.DB, stored as `any` to speed up builds; see func Pebble
 	name   string // directory name within Dir
 	drop   func() // closes and deletes the database; called after Retire, once no reader is left
 	log    *slog.Logger
@@ -37,10 +37,9 @@ type DB struct {
 
 // Pebble returns the underlying database.
 //
-// Pebble is a function rather than a method, and DB.handle has type any, to speed up builds. The
-// pebble package's types must not appear in any field or method signature that importers of fsm can
-// reach. If they did, the compiler would instantiate that package's generic types again in each
-// importing package, at a cost of 5 MB and a second of CPU time per package.
+// This is a function rather than a method to speed up builds. If a field or method reachable from
+// package fsm had a pebble type, every package that imports fsm would instantiate pebble's generic
+// types again. That would cost 5 MB and a second of CPU time per package.
 func Pebble(d *DB) *pebble.DB { return d.handle.(*pebble.DB) }
 
 // Name returns the name of the database's directory, such as "db-000001".
@@ -131,9 +130,9 @@ func (d *DB) Compact(ranges []KeyRange) {
 }
 
 // openPebble opens a database without a write-ahead log, because lost writes can be replayed from
-// the Raft log. A crash can lose the newest batches, but never leaves a partial batch or a gap: a
-// batch never spans two memtables, and memtables are flushed in order. Each batch contains the
-// position of its Raft entry, so replay resumes at the right place.
+// the Raft log. A crash loses only whole batches, and only the newest ones. (A batch never spans
+// two memtables, and memtables are flushed in order.) Each batch records its Raft position, which
+// tells the replay where to resume.
 func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	dir, log, halt := d.Join(name), d.Log, d.Halt
 	opts := &pebble.Options{
@@ -187,10 +186,9 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	return db, nil
 }
 
-// tableEnd tells Pebble where to split sstables. It returns the key at which an sstable that starts
-// with the given key must end, or nil for no limit. The splits give each append-only key prefix its
-// own sstables. Otherwise each new sstable would overlap all older ones, and compactions would
-// rewrite the audit log over and over.
+// tableEnd returns the key at which Pebble must end an sstable that starts at the given key, or nil
+// for no limit. This puts each append-only key prefix into separate sstables. Otherwise each new
+// sstable would overlap all older ones, and compactions would rewrite the audit log repeatedly.
 func tableEnd(appendOnly []string, key []byte) []byte {
 	for _, prefix := range appendOnly {
 		for _, end := range []string{prefix, prefix + "\xff"} {

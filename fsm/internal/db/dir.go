@@ -70,11 +70,10 @@ func OpenReadOnly(d *Dir, name string) (*pebble.DB, error) {
 	})
 }
 
-// Current returns the name of the database in use, creating the directory if necessary. The name is
-// read from the CURRENT file. That file may be missing only if the directory has no database, or
-// only an initial database for which isEmpty reports true. Current returns an error if the file is
-// missing in any other case, or is damaged. It also returns errors from isEmpty, Pebble and the
-// file system.
+// Current reads the name of the database in use from the CURRENT file, and creates the directory if
+// necessary. The file may be missing only if there is no database yet, or if the `isEmpty` function
+// reports that the initial database is empty. Current returns an error if the file is otherwise
+// missing or is damaged. It also passes on errors from isEmpty, Pebble and the file system.
 func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	if err := MakeDir(d.FS, d.Path); err != nil {
 		return "", fmt.Errorf("create state directory: %w", err)

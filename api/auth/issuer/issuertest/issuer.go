@@ -189,9 +189,9 @@ func SignWith(t testing.TB, key jose.SigningKey, payload []byte) string {
 	return text
 }
 
-// Claims returns the claims of a token that is valid for ten minutes. The system argument selects
-// the token's format: "kubernetes", "github" or "gitlab". Entries in the changes map override
-// claims, and a nil value removes a claim.
+// Claims returns the claims of a token that is valid for ten minutes. The `system` argument selects
+// the format: "kubernetes", "github" or "gitlab". Entries in `changes` override claims, and a nil
+// value removes a claim.
 func (i *Issuer) Claims(system, audience string, changes map[string]any) map[string]any {
 	i.t.Helper()
 	data, err := shapes.ReadFile("testdata/" + system + ".json")

@@ -11,8 +11,8 @@ import (
 // ClientID is the OAuth client for which a Provider issues ID tokens.
 const ClientID = "hizo"
 
-// Provider is a fake OpenID provider. The test sets its responses, including responses that are
-// hard to get from a real provider. It validates nothing.
+// Provider is a fake OpenID provider. It returns whatever responses the test sets, and does not
+// validate requests.
 type Provider struct {
 	*Issuer
 

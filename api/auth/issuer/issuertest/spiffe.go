@@ -85,8 +85,8 @@ func (d *TrustDomain) Bundle() []byte {
 	return data
 }
 
-// SVID issues an X.509-SVID for a path, such as "/ns/ml/sa/train", that is valid for ttl. If the
-// change function is not nil, it edits the certificate before signing.
+// SVID issues an X.509-SVID with lifetime `ttl` for a SPIFFE path such as "/ns/ml/sa/train". The
+// optional `change` function edits the certificate before it is signed.
 func (d *TrustDomain) SVID(path string, ttl time.Duration, change func(*x509.Certificate)) tls.Certificate {
 	d.t.Helper()
 	key := p256(d.t)

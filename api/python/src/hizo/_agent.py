@@ -12,20 +12,20 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._errors import Denied, Error, Invalid, NotFound, Unavailable, from_reason
-from ._http import Endpoint, Stream, pauses
+from ._http import Call, Endpoint, Stream, pauses
 from ._reference import Reference
 from ._secret import Fields, Secret
 
 
 class Agent(Endpoint):
-    def __init__(self, path: str, timeout: float) -> None:
+    def __init__(self, path: str, timeout: float | None) -> None:
         super().__init__(timeout)
         self._path = path
 
     def address(self) -> str:
         return self._path
 
-    def connect(self, address: str, timeout: float) -> socket.socket:
+    def connect(self, address: str, timeout: float, call: Call) -> socket.socket:
         connection = socket.socket(socket.AF_UNIX)
         connection.settimeout(timeout)
         try:
@@ -37,7 +37,7 @@ class Agent(Endpoint):
             raise
         return connection
 
-    def error_from(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any, call: Call) -> Error:
         if "error" not in payload:
             return Invalid(
                 "UNSUPPORTED", f"the agent at {address} does not know this request", "check the name, and upgrade hizo"

@@ -35,10 +35,12 @@ class Client:
         addrs: HOST:PORT of the nodes, as a list or separated by commas (HIZO_ADDRS).
         cacert: Path of the cluster's CA certificate, in PEM (HIZO_CACERT).
         token_file: Path of the file that `hizo login` writes (HIZO_TOKEN_FILE, or that command's
-            default). It is read for every request.
+            default). It is read for every request. If neither names a file and
+            HIZO_WORKLOAD_TOKEN_FILE does, the client logs in with the JWT in that file.
         pipeline: VAULT/NAME of the pipeline that a user runs (HIZO_PIPELINE). A workload needs
             none.
-        timeout: Time limit of one request, including retries, in seconds.
+        timeout: Time limit of one request, including retries, in seconds. The default is 30, and
+            up to 10 minutes more while a busy node makes the request wait.
     """
 
     def __init__(
@@ -49,7 +51,7 @@ class Client:
         cacert: FilePath | None = None,
         token_file: FilePath | None = None,
         pipeline: str | None = None,
-        timeout: float = 30,
+        timeout: float | None = None,
     ) -> None:
         addrs = addrs if isinstance(addrs, str) else ",".join(addrs or ())
         given = {"agent": agent, "addrs": addrs, "cacert": cacert, "token_file": token_file, "pipeline": pipeline}
@@ -213,10 +215,13 @@ class Client:
             raise Invalid("NOT_CONFIGURED", "neither an agent nor a cluster is named", next_step)
         from ._cluster import Cluster, default_token_file
         from ._direct import Direct
+        from ._workload import Workload
 
         addrs = [address.strip() for address in setting("addrs").split(",")]
-        cacert, token_file = os.path.abspath(setting("cacert")), os.path.abspath(setting("token_file") or default_token_file())
-        return Direct(Cluster(addrs, cacert, token_file, setting("pipeline"), self._timeout))
+        jwt_file = "" if setting("token_file") else os.environ.get("HIZO_WORKLOAD_TOKEN_FILE", "")
+        token_file = os.path.abspath(setting("token_file") or jwt_file or default_token_file())
+        kind = Workload if jwt_file else Cluster
+        return Direct(kind(addrs, os.path.abspath(setting("cacert")), token_file, setting("pipeline"), self._timeout))
 
 
 def _export(variables: dict[str, Secret]) -> dict[str, Secret]:
@@ -253,6 +258,6 @@ def configure(**settings: Any) -> None:
 _shared = functools.cache(Client)
 
 
-def _unpickle(given: dict[str, str], timeout: float) -> Client:
+def _unpickle(given: dict[str, str], timeout: float | None) -> Client:
     """A worker that gets the same client with each task connects only once."""
     return _default if (given, timeout) == (_default._given, _default._timeout) else _shared(timeout=timeout, **given)

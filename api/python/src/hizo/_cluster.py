@@ -10,9 +10,12 @@ import time
 from typing import Any
 
 from ._errors import Denied, Error, Invalid, Unavailable, from_reason
-from ._http import Endpoint
+from ._http import Call, Endpoint
+from ._secret import Secret
+from ._tls import JOB_PROTOCOL, TLSSocket
 
-_SERVER_NAME = "cluster.hizo.internal"
+_LOGINS = "/hizo.v1.SecretService/Start", "/hizo.v1.AuthService/LoginToken"
+_MAX_CREDENTIAL = 16 << 10  # bytes
 _CONNECT_TIMEOUT = 3  # seconds
 _RENEW_BEFORE = 600  # seconds before the token expires
 
@@ -24,10 +27,22 @@ def default_token_file() -> str:
     return os.path.join(os.path.expanduser(folder), "hizo", "token")
 
 
+def read_credential(path: str, pattern: bytes, what: str, next_step: str) -> Secret:
+    try:
+        with open(path, "rb") as file:
+            credential = Secret(what, 0, file.read(_MAX_CREDENTIAL).strip())
+    except OSError as error:
+        raise Denied("UNAUTHENTICATED", f"the token file can't be read: {error}", next_step) from None
+    if not re.fullmatch(pattern, credential.reveal_bytes()):
+        raise Denied("UNAUTHENTICATED", f"{path} holds no {what}", next_step)
+    return credential
+
+
 class Cluster(Endpoint):
     attempt_timeout = 10
+    login_hint = ""  # replaces the usual next step of UNAUTHENTICATED
 
-    def __init__(self, addrs: list[str], cacert: str, token_file: str, pipeline: str, timeout: float) -> None:
+    def __init__(self, addrs: list[str], cacert: str, token_file: str, pipeline: str, timeout: float | None) -> None:
         super().__init__(timeout)
         if not all(re.fullmatch(r"[^/\s]+:\d{1,5}", address) for address in addrs):
             raise Invalid("INVALID", "an address of the cluster is not HOST:PORT", "correct HIZO_ADDRS")
@@ -42,9 +57,12 @@ class Cluster(Endpoint):
     def call(self, method: str, body: object, timeout: float | None = None) -> Any:
         return self.request("POST", f"/hizo.v1.{method}", body, timeout)
 
+    def inject(self, request: dict[str, object]) -> Any:
+        return self.call("SecretService/Inject", request)
+
     def keep_login(self) -> None:
         """Renews the token if it expires soon."""
-        token = hash(self._token())  # error reporters print variables
+        token = hash(self._token().reveal())  # error reporters print variables
         if self._renew_at[0] == token and time.time() < self._renew_at[1]:
             return
         login = self.call("AuthService/WhoAmI", {})
@@ -52,43 +70,48 @@ class Cluster(Endpoint):
             login = self.call("AuthService/Renew", {})
         self._renew_at = token, int(login["expiresUnix"]) - _RENEW_BEFORE
 
-    def _token(self) -> str:
+    def _token(self) -> Secret:
         """Reads the file each time, so that a new `hizo login` reaches a running process."""
-        next_step = "run `hizo login`, or set HIZO_TOKEN_FILE"
-        try:
-            with open(self._token_file, "rb") as file:
-                token = file.read(4096).strip()
-        except OSError as error:
-            raise Denied("UNAUTHENTICATED", f"the token file can't be read: {error}", next_step) from None
-        if not re.fullmatch(rb"hizo_[!-~]+", token):
-            raise Denied("UNAUTHENTICATED", f"{self._token_file} holds no token", next_step)
-        return token.decode()
+        return read_credential(self._token_file, rb"hizo_[!-~]+", "token", "run `hizo login`, or set HIZO_TOKEN_FILE")
 
-    def headers(self) -> dict[str, str]:
-        pipeline = {"Hizo-Pipeline": self._pipeline} if self._pipeline else {}
-        return super().headers() | pipeline | {"Authorization": f"Bearer {self._token()}"}
+    def headers(self, call: Call) -> dict[str, str]:
+        headers = super().headers(call) | ({"Hizo-Pipeline": self._pipeline} if self._pipeline else {})
+        if call.path in _LOGINS:
+            return headers | call.retry_headers()
+        return headers | {"Authorization": f"Bearer {self._token().reveal()}"}
 
     def address(self) -> str:
         return self._next
 
-    def connect(self, address: str, timeout: float) -> socket.socket:
+    def connect(self, address: str, timeout: float, call: Call) -> socket.socket:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # it trusts none of the system's CAs
         tls.minimum_version = ssl.TLSVersion.TLSv1_3
         tls.hostname_checks_common_name = False  # as in the Go client
-        tls.set_alpn_protocols(["http/1.1"])
+        tls.set_alpn_protocols(["http/1.1", JOB_PROTOCOL])
         try:
             tls.load_verify_locations(self._cacert)
         except OSError as error:
             raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
         host, _, port = address.rpartition(":")
-        with socket.create_connection((host.strip("[]"), int(port)), min(timeout, _CONNECT_TIMEOUT)) as plain:
+        timeout = min(timeout, _CONNECT_TIMEOUT)
+        with socket.create_connection((host.strip("[]"), int(port)), timeout) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            return tls.wrap_socket(plain, server_hostname=_SERVER_NAME)
+            secure = TLSSocket(plain, tls)
+        try:
+            secure.handshake(timeout, call)
+        except BaseException:
+            secure.close()
+            raise
+        return secure
 
-    def error_from(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any, call: Call) -> Error:
         info = (payload.get("details") or [{}])[0].get("debug", {})
         reason = info.get("reason") or {404: "UNSUPPORTED", 501: "UNSUPPORTED", 503: "UNREACHABLE"}.get(status, "INTERNAL")
         error = from_reason(reason, payload.get("message", f"{address} returned the status {status}"))
+        if reason == "UNAUTHENTICATED" and self.login_hint:
+            return Denied(reason, error.message, self.login_hint)
+        if reason == "RATE_LIMITED" and call.path in _LOGINS:
+            call.retry_after = int(info.get("metadata", {}).get("retry_after_ms", 0)) / 1000
         if leader := info.get("metadata", {}).get("leader_addr"):
             self._next = leader
             if leader not in self._addrs:

@@ -35,11 +35,12 @@ def _program() -> str:
 
 
 class _Injection:
-    """One call of Inject, with the key that decrypts its response."""
+    """One call of Inject or Start, with the key that decrypts its response."""
 
     def __init__(self, cluster: Cluster, **request: object) -> None:
-        self._key = ExecutionKey()
-        self.payload = cluster.call("SecretService/Inject", request | {"executionKey": self._key.public, "execution": _program()})
+        key = ExecutionKey()
+        self.payload = cluster.inject(request | {"executionKey": key.public, "execution": _program()})
+        self._key = key.open(self.payload.get("responseKey", ""))
         self._caller = self.payload["clusterId"], self.payload["principal"]
         self._values = iter(self.payload["values"])
 

@@ -23,7 +23,8 @@ class Error(Exception):
 class Denied(Error):
     """The token is missing or invalid, or the identity lacks permission.
 
-    reason is "UNAUTHENTICATED", "PERMISSION_DENIED", or "SOCKET_DENIED" for the agent's socket.
+    reason is "UNAUTHENTICATED", "PERMISSION_DENIED", "USED" for a one-time JWT, or "SOCKET_DENIED"
+    for the agent's socket.
     """
 
 
@@ -50,6 +51,7 @@ _AGAIN = Unavailable, "try again, and check the nodes with `hizo cluster members
 _REASONS: dict[str, tuple[type[Error], str]] = {
     "UNAUTHENTICATED": (Denied, "log in again with `hizo login`"),
     "PERMISSION_DENIED": (Denied, "ask a SecurityEngineer for `hizo pipeline env set`; a person also sets HIZO_PIPELINE"),
+    "USED": (Denied, "get a new JWT, or let the processes of a job share one login through `hizo agent`"),
     "NOT_FOUND": (NotFound, "check the name with hizo.available()"),
     "DELETED": (NotFound, "use another version, or ask for `hizo secret undelete`"),
     "DESTROYED": (NotFound, "use another version"),

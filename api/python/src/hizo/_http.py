@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import os
 import random
 import socket
 import time
@@ -14,6 +15,10 @@ from typing import Any
 
 from . import _fork
 from ._errors import Error, Unavailable
+from ._secret import Secret
+
+DEFAULT_TIMEOUT = 30  # seconds
+QUEUE_TIMEOUT = 600  # seconds that a request may wait for a busy node, unless the caller has set a timeout
 
 _BROKEN = (OSError, http.client.HTTPException, ValueError)
 _MAX_IDLE = 4
@@ -28,13 +33,44 @@ def pauses(longest: float) -> Iterator[float]:
         pause = min(2 * pause, longest)
 
 
+class Call:
+    """One request during all its attempts. Its times are those of time.monotonic()."""
+
+    def __init__(self, method: str, path: str, body: object, timeout: float | None) -> None:
+        self.method, self.path, self._body = method, path, body
+        self._began, self._began_unix = time.monotonic(), time.time()
+        self._patient = timeout is None
+        self.end = self._began + (DEFAULT_TIMEOUT if timeout is None else timeout)
+        self.queue_end = self._began + QUEUE_TIMEOUT if timeout is None else self.end
+        self.retry_after: float | None = None  # seconds; set if a rate limit makes the last attempt wait
+        self._random = os.urandom(10).hex()
+
+    def data(self) -> bytes | None:
+        """Returns the body, with the text of each Secret in it."""
+        return None if self._body is None else json.dumps(self._body, default=Secret.reveal).encode()
+
+    def retry_headers(self) -> dict[str, str]:
+        """Returns a UUIDv7 (RFC 9562) that all attempts share, and a time that grows even if the clock is set back."""
+        when, chance = f"{int(self._began_unix * 1000):012x}", self._random
+        return {
+            "Hizo-Request-Id": f"{when[:8]}-{when[8:]}-7{chance[:3]}-{8 + int(chance[3], 16) % 4:x}{chance[4:7]}-{chance[7:19]}",
+            "Hizo-Attempt": str(int(self._began_unix * 1e6) + int((time.monotonic() - self._began) * 1e6)),
+        }
+
+    def excuse(self, waited: float) -> None:
+        """Takes seconds of waiting for a busy node off the clock, unless the caller has set the timeout."""
+        if self._patient:
+            self.end += waited
+
+
 class Endpoint(ABC):
-    """The agent or the cluster. `timeout` limits a request with all its attempts, in seconds."""
+    """The agent or the cluster. `timeout` limits a request with all its attempts, in seconds; None is the default."""
 
     attempt_timeout = float("inf")
 
-    def __init__(self, timeout: float) -> None:
-        self._timeout = timeout
+    def __init__(self, timeout: float | None) -> None:
+        self._own_timeout = timeout
+        self._timeout = DEFAULT_TIMEOUT if timeout is None else timeout
         self._idle: _fork.PerProcess[list[_Connection]] = _fork.PerProcess(list)
 
     @abstractmethod
@@ -42,36 +78,39 @@ class Endpoint(ABC):
         """Returns the address for the next attempt."""
 
     @abstractmethod
-    def connect(self, address: str, timeout: float) -> socket.socket: ...
+    def connect(self, address: str, timeout: float, call: Call) -> socket.socket: ...
 
     @abstractmethod
-    def error_from(self, address: str, status: int, payload: Any) -> Error:
+    def error_from(self, address: str, status: int, payload: Any, call: Call) -> Error:
         """Returns the error for a response. Only Unavailable leads to another attempt."""
 
     @abstractmethod
     def unreachable(self, address: str, why: str) -> Error:
         """Returns the error for an attempt without a response."""
 
-    def headers(self) -> dict[str, str]:
+    def headers(self, call: Call) -> dict[str, str]:
         return {"Content-Type": "application/json"}
 
     def request(self, method: str, path: str, body: object = None, timeout: float | None = None) -> Any:
         """Returns the decoded response."""
-        connection, payload = self._send(method, path, body, timeout or self._timeout, stream=False)
-        if connection.sock and len(self._idle()) < _MAX_IDLE:
-            self._idle().append(connection)
-        else:
-            connection.close()
+        connection, payload = self._send(Call(method, path, body, timeout or self._own_timeout), stream=False)
+        self._keep(connection)
         return payload
 
     def stream(self, path: str, silence: float | None) -> Stream:
         """Opens a streaming response. It counts as broken after `silence` seconds without a line."""
-        connection, response = self._send("GET", path, None, self._timeout, stream=True)
+        connection, response = self._send(Call("GET", path, None, self._own_timeout), stream=True)
         connection.socket.settimeout(silence)
         return Stream(connection, response)
 
     def close(self) -> None:
         while connection := self._take_idle():
+            connection.close()
+
+    def _keep(self, connection: _Connection) -> None:
+        if connection.sock and len(self._idle()) < _MAX_IDLE:
+            self._idle().append(connection)
+        else:
             connection.close()
 
     def _take_idle(self) -> _Connection | None:
@@ -80,37 +119,48 @@ class Endpoint(ABC):
         except IndexError:
             return None
 
-    def _send(self, method: str, path: str, body: object, timeout: float, stream: bool) -> tuple[_Connection, Any]:
-        end, pause = time.monotonic() + timeout, pauses(1)
-        data = None if body is None else json.dumps(body).encode()
+    def _send(self, call: Call, stream: bool) -> tuple[_Connection, Any]:
+        pause = pauses(1)
         while True:
+            began, end, call.retry_after = time.monotonic(), call.end, None
             try:
-                return self._attempt(
-                    method, path, data, min(max(end - time.monotonic(), _SHORTEST_ATTEMPT), self.attempt_timeout), stream
-                )
+                return self._attempt(call, stream)
             except Unavailable:
-                self.close()  # idle connections lead to the same node
                 wait = next(pause)
-                if time.monotonic() + wait >= end:
+                if call.retry_after is None:
+                    self.close()  # idle connections lead to the same node
+                elif time.monotonic() + (wait := wait + call.retry_after) < call.queue_end:
+                    call.end = end  # the attempt may have excused a part of this time already
+                    call.excuse(time.monotonic() - began + wait)
+                else:
+                    raise
+                if time.monotonic() + wait >= call.end:
                     raise
             time.sleep(wait)
 
-    def _attempt(self, method: str, path: str, data: bytes | None, timeout: float, stream: bool) -> tuple[_Connection, Any]:
+    def _time_for_attempt(self, call: Call) -> float:
+        return min(max(call.end - time.monotonic(), _SHORTEST_ATTEMPT), self.attempt_timeout)
+
+    def _attempt(self, call: Call, stream: bool) -> tuple[_Connection, Any]:
         connection = self._take_idle()
         address = connection.address if connection else self.address()
         with contextlib.ExitStack() as on_failure:
             try:
-                connection = connection or _Connection(address, self.connect(address, timeout))
+                connection = connection or _Connection(address, self.connect(address, self._time_for_attempt(call), call))
                 on_failure.callback(connection.close)
-                connection.socket.settimeout(timeout)
-                connection.request(method, path, data, self.headers())  # in no variable: error reporters would print the token
+                connection.socket.settimeout(self._time_for_attempt(call))
+                # The body and the headers are in no variable, because error reporters would print the credentials.
+                connection.request(call.method, call.path, call.data(), self.headers(call))
                 response = connection.getresponse()
                 if response.status == 200:
                     payload = response if stream else json.loads(response.read())
                     on_failure.pop_all()
                     return connection, payload
                 is_json = "json" in response.getheader("Content-Type", "")
-                error = self.error_from(address, response.status, json.loads(response.read()) if is_json else {})
+                error = self.error_from(address, response.status, json.loads(response.read()) if is_json else {}, call)
+                if call.retry_after is not None:  # another handshake would add to the node's load
+                    on_failure.pop_all()
+                    self._keep(connection)
             except _BROKEN as broken:
                 error = self.unreachable(address, str(broken) if isinstance(broken, OSError) else "the response is malformed")
         raise error  # outside of the handler, because the error that it caught may hold a part of the response

@@ -23,8 +23,8 @@ func NewFlags(scenario string, cfg *testbed.Config) *flag.FlagSet {
 	return flags
 }
 
-// Quantile returns the q-quantile of values by the nearest-rank method, for q from 0 to 1. It
-// returns the zero value for an empty slice, and does not modify values.
+// Quantile returns the q-quantile of a slice by the nearest-rank method, for q from 0 to 1. It
+// returns the zero value if the slice is empty. It does not modify the slice.
 func Quantile[T cmp.Ordered](values []T, q float64) T {
 	if len(values) == 0 {
 		var zero T
@@ -34,8 +34,8 @@ func Quantile[T cmp.Ordered](values []T, q float64) T {
 	return slices.Sorted(slices.Values(values))[max(rank, 1)-1]
 }
 
-// Repeat calls do for each i from 0 to n-1, on the given number of goroutines. Each goroutine stops
-// at its first error, and Repeat returns one of these errors.
+// Repeat calls the `do` function for each i from 0 to n-1, on the given number of goroutines. Each
+// goroutine stops at its first error, and Repeat returns one of these errors.
 func Repeat(ctx context.Context, n, concurrency int, do func(ctx context.Context, i int) error) error {
 	var wg sync.WaitGroup
 	errs := make([]error, concurrency)

@@ -34,7 +34,8 @@ type Client struct {
 	transport *http.Transport
 }
 
-// NewClient returns a client for the API at base. Its errors are attributed to step s.
+// NewClient returns a client for the API at the given base URL. Its errors name the given rotation
+// step.
 func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
 	return Client{s, base, &http.Transport{
 		DialContext: dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: requestTimeout,
@@ -45,8 +46,8 @@ func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dia
 // Close closes the idle connections.
 func (h Client) Close() { h.transport.CloseIdleConnections() }
 
-// Send sends one request. path is escaped and begins with a slash. body is sent as JSON unless it
-// is nil. An HTTP error status is returned in the Response, not as an error.
+// Send sends one request. The `path` argument must be escaped and begin with a slash. A non-nil
+// `body` is sent as JSON. An HTTP error status is returned in the Response, not as an error.
 func (h Client) Send(ctx context.Context, method, path string, headers map[string]string, body any) (Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -1,14 +1,16 @@
-// Package agent supplies the jobs of a host with secrets. It renders files from templates, runs a
-// command with the values in its environment, and serves the values on a Unix socket. It reports
-// the secret versions in use to the cluster, so that a rotation does not retire a version that is
-// still needed. If the pipeline allows it, the agent keeps an encrypted cache of the values on
-// disk, so that it can start while the cluster is unreachable.
+// Package agent supplies secrets to the jobs on a host. The agent renders files from templates,
+// runs a command with the secrets in its environment, and serves the secrets on a Unix socket. It
+// tells the cluster which secret versions are in use, so that a rotation does not retire them. If
+// the pipeline allows offline use, an encrypted disk cache lets the agent start while the cluster
+// is unreachable.
 //
-// Failure model: when the agent exits, its files remain. Its registration with the cluster as a
-// consumer of secrets is removed or goes stale. After a crash, each file has either its old or its
-// new content. While the cluster is unreachable, the agent continues with the values that it has.
-// The socket and the cache stop serving those values once the pipeline's time limit for offline use
-// has passed. Secrets that are fetched on demand are served only while the cluster is reachable.
+// Failure model:
+//   - When the agent exits, its files remain. Its consumer registration in the cluster is removed
+//     or goes stale.
+//   - After a crash, each file has either its old or its new content.
+//   - While the cluster is unreachable, the agent keeps using the last fetched values. The socket
+//     and the cache serve them only up to the pipeline's time limit for offline use.
+//   - Secrets that are fetched on demand are served only while the cluster is reachable.
 package agent
 
 import (
@@ -50,12 +52,14 @@ type Agent struct {
 	// receives the secret versions that the command uses; only the latest map is buffered
 	used chan map[string]uint32
 
-	servers   []*http.Server
-	processes *processes // tracks the processes that request secrets on demand; nil if none is allowed to
+	servers []*http.Server
+	// tracks the processes that request secrets on demand; nil if on-demand access is not
+	// configured
+	processes *processes
 
 	mu sync.Mutex
-	// inUse holds the secret versions in use. The outer key names the recipient: a file, the
-	// command, the socket or the client processes. The inner key names the secret.
+	// inUse holds the secret versions in use, keyed by recipient and then by secret. A recipient is
+	// a file, the command, the socket or the client processes.
 	inUse map[string]map[string]uint32
 	acks  *values.Acknowledger
 }
@@ -70,8 +74,8 @@ type Options struct {
 	IsUnavailable func(error) bool
 	CA            []byte // the cluster's CA certificate; a cache written for another CA cannot be read
 	Log           *slog.Logger
-	// Environ is the environment that commands inherit. If nil, they get the environment of this
-	// process without credentials.
+	// Environ is the environment that commands inherit. If Environ is nil, commands get the agent's
+	// own environment with the credentials removed.
 	Environ []string
 }
 
@@ -368,8 +372,7 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 }
 
 // refreshingSource wraps a source and refetches the values periodically, even if nothing has
-// changed. Cached values may be used only for a limited time after the last fetch, so refetching
-// keeps the cache from expiring.
+// changed. Each fetch extends the lifetime of the disk cache, which would otherwise expire.
 type refreshingSource struct {
 	values.Source
 	every time.Duration

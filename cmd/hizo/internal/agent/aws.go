@@ -36,9 +36,8 @@ type AWSConfig struct {
 }
 
 const (
-	// minKeyLeft is the minimum remaining lifetime of an access key that the agent serves. It
-	// exceeds 15 minutes, because boto3 refreshes a key before every request once less than that
-	// remains.
+	// minKeyLeft is the minimum remaining lifetime of an access key that the agent serves. It must
+	// exceed 15 minutes, because boto3 refreshes a key with less time left before every request.
 	minKeyLeft = 16 * time.Minute
 	minToken   = 16 // minimum length of the authorization token, in characters
 )

@@ -20,16 +20,15 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Format of the cache file:
+// The cache file consists of cacheMagic, followed by the `stored` struct as JSON, encrypted with
+// AES-256-GCM. The additional authenticated data is cacheDomain and the cache's scope.
 //
-//	"hizo-agent-cache-1\n"  AES-256-GCM(JSON of stored)  with the AAD tuple of domain and scope
+// The scope is a hash of the cluster's CA certificate and of the requested values, so an agent with
+// another configuration cannot read the cache. The key file holds 32 random bytes in hex.
 //
-// The scope is a hash of the cluster's CA and of everything that the configuration requests, so
-// another configuration cannot read this cache. The key file holds 32 random bytes in hex. Anyone
-// with both files can read the values, including root and the agent's user. Encryption helps only
-// if the cache file leaks without the key file, for example in a backup or on a discarded disk.
-// Expiry relies on the timestamps in the file, so setting the clock back extends the cache's
-// lifetime.
+// Anyone who has both files, such as root or the agent's user, can read the values. Encryption
+// helps only if the cache file leaks alone, for example in a backup or on a discarded disk. Setting
+// the clock back extends the cache's lifetime.
 const (
 	cacheMagic  = "hizo-agent-cache-1\n"
 	cacheDomain = "hizo/agent-cache/v1"

@@ -10,8 +10,8 @@ import (
 )
 
 // chmodNoFollow sets the mode of a newly created socket or directory without following symbolic
-// links. Otherwise a job with write access to the parent directory could replace path with a link,
-// and make the agent's credential file readable.
+// links. Otherwise a job that can write to the parent directory could swap in a link to the agent's
+// credential file, and so make that file readable.
 func chmodNoFollow(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {

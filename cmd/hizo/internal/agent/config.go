@@ -339,9 +339,9 @@ func (c *Config) OnDemand() (patterns []string) {
 // everyVariable is the wildcard that selects all variables in a list of variable names.
 const everyVariable = "*"
 
-// selects reports whether list names the variable, directly or through the wildcard. The wildcard
-// matches only valid variable names. It does not match the internal variables that hold the secret
-// references of templates (see Config.Job).
+// selects reports whether `list` contains the variable or a wildcard that matches it. The wildcard
+// matches only valid variable names, which excludes the internal variables created for templates
+// (see Config.Job).
 func selects(list []string, variable string) bool {
 	_, err := name.Variable(variable)
 	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)
@@ -401,8 +401,8 @@ func (c *Config) checkNames() error {
 	return nil
 }
 
-// Job returns the values that the agent requests from the cluster. Each secret reference in a
-// template is requested as a variable that is named after the reference. A reference is not a valid
+// Job returns the request that the agent sends to the cluster. Each secret reference in a template
+// becomes an internal variable whose name is the reference itself. A reference is not a valid
 // variable name, so it cannot collide with a configured variable.
 func (c *Config) Job() (values.Job, error) {
 	job := values.Job{Execution: c.Execution, Pipeline: c.Pipeline}

@@ -94,9 +94,9 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 	return uids, err
 }
 
-// listeningSource wraps a values.Source and opens the credential proxy's listeners on the first
-// Fetch. Opening a listener requires the cluster. If the agent opened them at startup instead, it
-// could not start from its disk cache while the cluster is unreachable.
+// listeningSource wraps a values.Source and delays opening the credential proxy's listeners until
+// the first Fetch. Opening a listener requires the cluster, so the delay lets the agent start from
+// its disk cache while the cluster is unreachable.
 type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
@@ -151,10 +151,10 @@ func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
 	return uid, uid != unknownUID
 }
 
-// mode returns the file mode of EnvFile, which contains the listener's password. The agent cannot
-// chown the file to a job's user, so the file is normally world-readable. That is safe because the
-// listener also checks the connecting user. If Users contains "*", there is no such check, and only
-// the owner and group can read the file.
+// mode returns the file mode of EnvFile, which contains the listener's password. The file is
+// normally world-readable, because the agent cannot chown it to a job's user. That is safe because
+// the listener also checks the connecting user. If Users contains "*", the listener skips that
+// check, so only the owner and group can read the file.
 func (c *ConnectConfig) mode() os.FileMode {
 	if c.allowed.everybody {
 		return 0o640

@@ -44,8 +44,8 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	if err != nil {
 		return false, err
 	}
-	// Tell the program that reads the file to reload it if the content changed, or if an earlier
-	// reload failed. At startup f.inUse is nil, so only changed content triggers a reload.
+	// Trigger a reload if the content changed or an earlier reload failed. f.inUse holds the values
+	// of the last successful update, and is nil at startup.
 	failedBefore := f.inUse != nil && len(f.usedValues(set).Changed(f.inUse)) > 0
 	if f.Reload != nil && (changed || failedBefore) {
 		if err := f.Reload.run(ctx, f.environ); err != nil {

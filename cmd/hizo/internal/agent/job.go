@@ -14,8 +14,8 @@ import (
 // usedValues returns the values that are passed to the command.
 func (c *CommandConfig) usedValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
-		// Skip values that were fetched only for a file template. They are stored under their
-		// secret reference, which is not a valid variable name.
+		// Skip values that were fetched only for a file template. Their names are secret
+		// references, not valid variable names.
 		_, err := name.Variable(variable)
 		return err == nil && (len(c.Variables) == 0 || selects(c.Variables, variable))
 	})

@@ -28,9 +28,9 @@ type entry[V any] struct {
 	err   error
 }
 
-// get returns the cached entry for key, and waits if the entry's RPC is still in flight. On a cache
-// miss it calls fetch, which returns a response and its TTL. The fetch continues after ctx is done,
-// because other callers may be waiting for it. The returned error comes from ctx or from the fetch.
+// get returns the cached entry for the key, and waits if the entry's RPC is still in flight. On a
+// cache miss, get runs the `fetch` callback, which returns a response and its TTL. The callback
+// keeps running after ctx is done, because other callers may be waiting for the response.
 func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Duration, error)) (*entry[V], error) {
 	m.mu.Lock()
 	e := m.entries[key]
@@ -80,8 +80,8 @@ func (m *memo[K, V]) fill(key K, e *entry[V], fetch func() (V, time.Duration, er
 	})
 }
 
-// drop invalidates the entries for which outdated returns true. For a call that is still in flight,
-// outdated receives the zero value.
+// drop invalidates the entries for which the `outdated` callback returns true. If an entry's RPC is
+// still in flight, the callback receives the zero value.
 func (m *memo[K, V]) drop(outdated func(K, V) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -15,14 +15,15 @@ import (
 )
 
 const (
-	// maxFollowed is the maximum number of secrets that the agent tracks for client processes. The
-	// cluster limits how many secrets one agent can report as in use. This is what remains of that
-	// limit after a pipeline's maximum of 512 variables.
+	// maxFollowed is the maximum number of secrets that the agent tracks for client processes.
+	// Together with up to 512 pipeline variables, it must fit within the cluster's limit on secrets
+	// reported as in use.
 	maxFollowed = 64
-	// linger is how long a secret stays tracked after its last use. Without this delay, each
-	// short-lived process would start tracking the secret again, which writes audit records.
+	// linger is how long a secret stays tracked after its last use. Starting to track a secret
+	// writes audit records, so the delay keeps short-lived processes from flooding the audit log.
 	linger = 5 * time.Minute
-	// how long a secret's first request waits for the cluster to record that this host uses it
+	// registerWait is how long the first request for a secret waits for the cluster to register
+	// this host as a consumer.
 	registerWait = 5 * time.Second
 	noteAfter    = 2 * time.Second // how long an old version may be in use before the processes using it are reported
 	noteEvery    = 10 * time.Second
@@ -49,7 +50,7 @@ type processID struct {
 	id  string
 }
 
-// process is a client process with an open notification stream. Its holds field is guarded by
+// process is a client process with an open notification stream. The `holds` field is guarded by
 // processes.mu.
 type process struct {
 	pid    int // 0 if the process is in a PID namespace that the agent cannot see
@@ -65,7 +66,8 @@ type hold struct {
 	Note    string `json:"note"`
 }
 
-// followed is the state of a tracked secret: one that a process uses or recently used.
+// followed is the state of a secret that the agent tracks because a process uses it or used it
+// recently.
 type followed struct {
 	current   uint32
 	since     time.Time // when the current version last changed
@@ -96,8 +98,7 @@ func wake(c chan struct{}) {
 }
 
 // register adds a process and returns a function that removes it. If a process reconnects with the
-// same ID, its earlier stream is closed, and the record of the secret versions that it uses is
-// kept.
+// same ID, register closes the earlier stream but remembers which secret versions the process uses.
 func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -132,9 +133,9 @@ func (ps *processes) current(p *process) map[string]uint32 {
 	return versions
 }
 
-// use records that a process uses a secret, and returns the secret's current value. The h argument
-// names the oldest version that the process still uses. If h has no version, the version recorded
-// earlier is kept, or the returned version is recorded if there is none.
+// use records that a process uses a secret, and returns the secret's current value. h.Version is
+// the oldest version that the process still uses. If h.Version is zero, it defaults to the version
+// recorded earlier, or else to the current version.
 func (ps *processes) use(
 	ctx context.Context, id processID, secret name.Resource, h hold,
 ) (*hizov1.RevealResponse, error) {
@@ -144,8 +145,8 @@ func (ps *processes) use(
 			return nil, err
 		}
 		ps.mu.Lock()
-		// The entry was invalidated in the meantime, so fetch the secret again. The agent may
-		// already have told the cluster that the entry's version is no longer in use.
+		// The cache entry was invalidated in the meantime, so fetch the secret again. The cached
+		// version may already have been reported to the cluster as unused.
 		if e.valid.Err() != nil {
 			ps.mu.Unlock()
 			continue
@@ -165,7 +166,8 @@ func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint
 	switch {
 	case p == nil:
 		return errNoProcess
-	// the cluster would reject this host's whole usage report if it named a nonexistent version
+	// Reject a version that does not exist. Reporting it would make the cluster reject this host's
+	// entire usage report.
 	case h.Version > current:
 		return invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
 	case ps.followed[secret] == nil:
@@ -276,8 +278,8 @@ func (ps *processes) oldest() map[string]uint32 {
 			delete(ps.followed, secret)
 		case client.IsReason(f.rejection, hizov1.ReasonPermissionDenied), client.IsReason(f.rejection,
 			hizov1.ReasonNotFound):
-			// Access to the secret is denied, or the secret no longer exists. Leave it out, because
-			// the cluster would reject the whole list of versions otherwise.
+			// Omit a secret that was deleted or is no longer accessible. Including it would make
+			// the cluster reject the entire usage report.
 		default:
 			versions[secret.String()] = version
 		}
@@ -285,8 +287,8 @@ func (ps *processes) oldest() map[string]uint32 {
 	return versions
 }
 
-// awaitKnown waits up to registerWait for the cluster to register this host as a consumer of
-// secret.
+// awaitKnown waits for the cluster to register this host as a consumer of the given secret. It
+// gives up after registerWait.
 func (ps *processes) awaitKnown(ctx context.Context, secret name.Resource) {
 	ctx, cancel := context.WithTimeout(ctx, registerWait)
 	defer cancel()

@@ -62,8 +62,8 @@ func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	return uses
 }
 
-// describeHolders names one process that uses the given version, and counts the other such
-// processes. The caller must hold ps.mu.
+// describeHolders names one of the processes that use the given version, and says how many others
+// do. The caller must hold ps.mu.
 func (ps *processes) describeHolders(secret name.Resource, version uint32) string {
 	var all []string
 	for _, p := range ps.all {

@@ -37,7 +37,8 @@ type secrets struct {
 	tried   chan struct{}
 	watched atomic.Bool
 
-	// values caches whole secrets by name and version. The Field of a key is always empty.
+	// values caches whole secrets by name and version. Reference.Field is always empty in the map
+	// keys.
 	values memo[name.Reference, *hizov1.RevealResponse]
 	names  memo[struct{}, []listed]
 	keys   memo[name.Resource, awsCredentials]
@@ -137,8 +138,8 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 	})
 }
 
-// refresh ensures that the next call of get returns a response that was fetched after refresh was
-// called. Each secret is refreshed at most once per second, however many processes ask.
+// refresh ensures that the next call to s.get returns freshly fetched data. Each secret is
+// refreshed at most once per second, no matter how many processes request it.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
 	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) &&

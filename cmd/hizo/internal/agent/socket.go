@@ -282,8 +282,8 @@ func encode(value []byte) encoded {
 	return encoded{base64.StdEncoding.EncodeToString(value), "base64"}
 }
 
-// await blocks until the generation number of the served values exceeds the given one, the timeout
-// expires, or the client disconnects.
+// await blocks until s.generation exceeds the `after` argument, the timeout expires, or the client
+// disconnects.
 func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 	timer := time.NewTimer(most)
 	defer timer.Stop()
@@ -350,8 +350,8 @@ func (b *limitListener) release(uid uint32) {
 	b.mu.Unlock()
 }
 
-// unknownUID stands for all unknown or disallowed users. No real user has this ID,
-// because setuid(2) interprets it as "no change".
+// unknownUID is the placeholder ID for all unknown or disallowed users. It equals (uid_t)-1, which
+// no real user can have.
 const unknownUID = math.MaxUint32
 
 // peerConn is a connection that releases its slot in the listener when it is closed.

@@ -23,7 +23,7 @@ import (
 const maxProcessName = 64
 
 // routeSecrets registers the endpoints that docs/agent.md describes under "Secrets on demand". Only
-// users with secrets in socket.allow can call them.
+// users whose socket.allow entry lists secrets can call these endpoints.
 func (s *socket) routeSecrets(mux *http.ServeMux) {
 	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *peerConn) error{
 		"GET /v1/secrets":                            s.listSecrets,

@@ -79,8 +79,8 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 		Expires: now.Add(time.Hour).Unix(),
 	}
 	segments := strings.Split(req.Path, "/")
-	// Login paths begin with "auth/", but so do the paths of a Hizo vault named "auth". Treat a
-	// POST as a login only if it is not a KV request.
+	// A path that begins with "auth/" is either a login or a key/value (KV) request to a Hizo vault
+	// named "auth". Treat a POST as a login only if it is not a KV request.
 	vault, kind, path, notKV := req.KV()
 	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
 		return token.Auth(now), nil
@@ -161,8 +161,9 @@ func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.In
 	return got.GetWhole(), err
 }
 
-// list lists a folder of a vault. If the agent's pipeline has secrets in that vault, only those are
-// listed. Otherwise it uses the List RPC, for which the agent's identity needs the list permission.
+// list returns the contents of a folder in a vault. If the agent's pipeline has secrets in the
+// vault, only those secrets are returned. Otherwise the result comes from the List RPC, which
+// requires the "list" permission.
 func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {

@@ -22,8 +22,8 @@ type VaultConfig struct {
 	Users   []string `yaml:"users"`   // user names or IDs, or "*" for all users; default: the agent's user
 	Refresh Duration `yaml:"refresh"` // interval at which clients are told to reread a secret; default 1m
 	// RequireHeader makes the X-Vault-Request header mandatory for requests to the Listen address.
-	// The default is true. This blocks server-side request forgery (SSRF), because such an attacker
-	// cannot set the header.
+	// The default is true. The check blocks server-side request forgery (SSRF), in which the
+	// attacker cannot set headers.
 	RequireHeader *bool `yaml:"require_request_header"`
 	// DeniedAsMissing returns 404 instead of 403 for denied reads, for clients that probe several
 	// paths.

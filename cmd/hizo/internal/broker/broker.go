@@ -3,9 +3,9 @@
 // the cluster which versions its sessions use. The wire protocols are in api/proxy.
 //
 // Failure model: credentials are in memory only, and all connections close when this process exits.
-// While the cluster is unreachable, new sessions are rejected after one minute, and open ones are
-// closed after ten. The broker resumes when the cluster is reachable again or a revoked grant is
-// restored.
+// If the cluster is unreachable, new sessions are rejected after one minute, and open sessions are
+// closed after ten minutes. The broker resumes service when the cluster is reachable again, or when
+// revoked access is granted again.
 package broker
 
 import (
@@ -26,10 +26,9 @@ import (
 type Config struct {
 	Cluster   *client.Client
 	Execution string // name of the job in the audit log; the broker appends its own ID
-	// Drain is how long after a rotation the broker starts to close sessions that use the old
-	// credential. Each such session is closed once it is idle. If Drain is 0, these sessions
-	// normally stay open. However, if the upstream server would disconnect them anyway, the broker
-	// starts to close them after one minute.
+	// Drain is how long sessions keep using the old credential after a rotation. After that, each
+	// session is closed as soon as it is idle. If Drain is 0, the sessions stay open. The exception
+	// is a rotation that would disconnect them anyway, in which case one minute is used.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller
 	// removes the directory.
@@ -41,8 +40,8 @@ type Config struct {
 
 const (
 	rejectAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
-	// closeAfter is how long open sessions survive after the cluster last confirmed that access to
-	// their upstream is still granted. The same limit applies after the upstream is reconfigured.
+	// closeAfter is how long sessions stay open after the cluster last confirmed access to their
+	// upstream. It is also how long old sessions stay open after the upstream is reconfigured.
 	closeAfter   = 10 * time.Minute
 	defaultDrain = time.Minute
 	maxOfUser    = 4096 // connection limit per user and listener
@@ -63,8 +62,8 @@ type Broker struct {
 	end     context.CancelFunc
 	working sync.WaitGroup
 
-	// records is the context for reporting connection counts and secret versions to the cluster. It
-	// is separate from baseCtx, because reporting must continue until the last connection has
+	// records is the context for sending reports (connection counts and secret versions) to the
+	// cluster. It outlives baseCtx, because reporting must continue until the last connection has
 	// closed.
 	records    context.Context
 	endRecords context.CancelFunc
@@ -119,7 +118,7 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	b.mu.Unlock()
 	if b.consumer == nil {
 		b.consumer = b.cfg.Cluster.Consumer(client.ConsumerConfig{ID: "broker-" + b.id})
-		// Run fails only because its context was canceled
+		// Ignore the error: consumer.Run fails only when its context is canceled.
 		b.recording.Go(func() { _ = b.consumer.Run(b.records) })
 		b.working.Go(func() { b.onSignal(b.changed, "cannot report the versions in use to the cluster", b.report) })
 	}
@@ -142,9 +141,9 @@ func (b *Broker) report(ctx context.Context) error {
 	b.mu.Lock()
 	for _, u := range b.upstreams {
 		for c := range u.credentials {
-			// Report only versions of the secret that the upstream is currently configured with. If
-			// the upstream used a different secret earlier, the broker may have lost access to that
-			// secret. Naming it would make the cluster reject the whole report.
+			// Report only the secret that the upstream currently uses. The broker may have lost
+			// access to an earlier secret, and including that secret would make the cluster reject
+			// the whole report.
 			if u.current != nil && c.Secret == u.current.Secret && c.Secret != "" {
 				versions[c.Secret] = min(cmp.Or(versions[c.Secret], c.Version), c.Version)
 			}

@@ -13,9 +13,9 @@ const (
 	// confirmationTimeout limits how long a session waits for the cluster to confirm access to the
 	// upstream. It is long enough for a leader election and two confirmation requests.
 	confirmationTimeout = 8 * time.Second
-	// leaseReplaceInterval limits how often the broker requests a new lease after the upstream
-	// server has rejected the current one. Without the limit, a job that makes the server reject
-	// every lease could trigger unlimited lease requests.
+	// leaseReplaceInterval is the minimum time between requests to replace a lease that the
+	// upstream server has rejected. It stops a job from triggering unlimited lease requests by
+	// making logins fail.
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
 )
@@ -109,19 +109,19 @@ func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*pr
 	return session, from, nil
 }
 
-// closeIfOutdated makes the client of an idle keep-alive connection reconnect if the upstream's
-// server settings (its route) have changed. It closes only the read side, so a response in progress
-// can still be completed. The caller must hold Broker.mu.
+// closeIfOutdated closes an idle keep-alive connection if the upstream's server settings (u.route)
+// have changed, so that the client reconnects. Only the read side is closed, so a response in
+// progress can finish. The caller must hold Broker.mu.
 func (c *connection) closeIfOutdated() {
 	if half, ok := c.conn.(interface{ CloseRead() error }); ok && c.route != c.u.route && len(c.sessions) == 0 {
 		_ = half.CloseRead() // the connection may already be closed
 	}
 }
 
-// awaitFresh is called after the upstream server has rejected a credential. It waits up to a few
-// seconds, until there is a newer credential or the cluster confirms that the rejected credential
-// is still current. The wait helps during a rotation, when the server's password can change shortly
-// before the cluster publishes the new password. The caller must hold b.mu.
+// awaitFresh waits a few seconds for a newer credential after the upstream server has rejected a
+// login. During a rotation, the server may get the new password slightly before the broker does.
+// The wait ends early if the cluster confirms that the rejected credential is still current. The
+// caller must hold b.mu.
 func (u *upstream) awaitFresh(ctx context.Context, rejected *credential) {
 	since := time.Now()
 	if rejected == u.current && rejected.lease != nil && since.Sub(u.leaseTried) >= leaseReplaceInterval {

@@ -30,8 +30,8 @@ func newCredential(r *upstreams.Release, to *route) *credential {
 	return &credential{Release: r, route: to, drain: newEvent(), end: newEvent()}
 }
 
-// addLease gets a lease, which provides a temporary database user, and adds that user's name and
-// password to the credential's fields.
+// addLease leases a temporary database user, and adds the user's name and password to the
+// credential's fields.
 func (c *credential) addLease(ctx context.Context, from *values.Leases) (err error) {
 	if c.role, err = name.ParseLeaseRole(c.LeaseRole); err != nil {
 		return err
@@ -47,8 +47,8 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 	return nil
 }
 
-// replacedBy decides when to close the sessions that still use c, now that the credential `next`
-// has replaced c. The `drain` argument is Config.Drain.
+// replacedBy is called when `next` replaces c. It schedules the closing of the sessions that still
+// use c. The `drain` argument is Config.Drain.
 func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	// If the upstream was reconfigured, the new settings may be more restrictive. Force the old
 	// sessions to close after closeAfter, even if they never become idle.

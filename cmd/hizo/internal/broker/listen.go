@@ -52,8 +52,7 @@ func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpo
 }
 
 // Resolve returns the connection detail that ref names, such as a URL. The result does not change
-// until Close. If no listener provides that detail, Resolve opens a listener for the user of this
-// process.
+// until Close. If no suitable listener exists, Resolve opens one for the user of this process.
 func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -91,9 +90,9 @@ func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	return net.Listen("unix", filepath.Join(dir, socket))
 }
 
-// ownUser returns an Admit function that allows only the user of this process. The `named` argument
-// says whether the kernel can identify the peer's user. If it cannot, every connection is admitted,
-// and the listener's password or the private socket directory keeps other users out.
+// ownUser returns an Admit function that allows only the user of this process. If `named` is false,
+// the kernel cannot identify the peer's user, and every connection is admitted. Access then depends
+// on the listener's password or on the permissions of the socket's directory.
 func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	return func(conn net.Conn) (uint32, bool) {
 		uid, err := sockpeer.UID(conn)

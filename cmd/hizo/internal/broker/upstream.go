@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// upstream tracks one upstream server. One goroutine watches whether access is still granted and
-// another loads credentials, so that a slow lease request does not delay a revocation.
+// upstream holds the broker's state for one upstream server. Access checks and credential loading
+// run in separate goroutines, so a slow lease request does not delay a revocation.
 type upstream struct {
 	b      *Broker
 	name   name.Upstream
@@ -103,8 +103,8 @@ func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 }
 
 // handleDenial handles a request that the cluster denied, and reports whether the denial is final.
-// The first "unauthenticated" error is not final. A pending RPC also fails with that error if the
-// client logs in again and so replaces the token that the RPC used.
+// The first "unauthenticated" error is not final: the client may have logged in again and replaced
+// its token while the RPC was pending.
 func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
 	known := u.revoked
@@ -121,9 +121,9 @@ func (u *upstream) handleDenial(why error) bool {
 	return final
 }
 
-// revokeLeases revokes the leases of temporary database users once access to the upstream is
-// revoked. Closing the connections is not enough: a job could have changed a leased user's
-// password, and could then connect without the broker until the lease expires.
+// revokeLeases revokes the temporary database users after access to the upstream has been revoked.
+// Closing the connections is not enough, because a job could have changed its database user's
+// password and could then connect directly.
 func (u *upstream) revokeLeases(ctx context.Context) {
 	u.b.mu.Lock()
 	old := u.leases
@@ -134,8 +134,8 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	if old == u.leases {
 		return
 	}
-	// Revoke the leases even if ctx is canceled. The job often exits when its connections are
-	// closed, which cancels ctx.
+	// Revoke the leases even if ctx is canceled. Closing a job's connections often makes the job
+	// exit, which cancels ctx.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout)
 	defer cancel()
 	if err := old.Close(ctx); err != nil {

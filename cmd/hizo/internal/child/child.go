@@ -72,9 +72,9 @@ func (s Status) ExitCode() int {
 }
 
 // Raise terminates this process with the signal that killed the child, if that was SIGHUP, SIGINT,
-// SIGTERM or SIGKILL. It does nothing for other signals, which the Go runtime handles itself. It
-// also does nothing if this process is PID 1, which cannot kill itself with a signal. Close the
-// Supervisor before calling Raise.
+// SIGTERM or SIGKILL. The Go runtime would intercept other signals. Raise does nothing if this
+// process is PID 1, which cannot kill itself with a signal. Close the Supervisor before calling
+// Raise.
 func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
@@ -162,9 +162,9 @@ func (c *Child) watch() {
 // wait(2) works only for our own children.
 const groupPoll = 20 * time.Millisecond
 
-// Stop terminates the child and its whole process group. It sends sig, and SIGKILL to every process
-// that remains after the grace period. If grace is 0, it sends only SIGKILL. It returns when the
-// child is done.
+// Stop terminates the child's whole process group. It sends sig, waits up to the grace period, and
+// then sends SIGKILL to any remaining processes. If the grace period is 0, only SIGKILL is sent.
+// Stop returns when the child is done.
 func (c *Child) Stop(sig syscall.Signal, grace time.Duration) Status {
 	if grace > 0 {
 		c.Signal(sig)

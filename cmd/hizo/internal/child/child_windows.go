@@ -58,9 +58,9 @@ func (c Command) isBatch() bool {
 	return extension == ".bat" || extension == ".cmd"
 }
 
-// Check rejects arguments that cannot be passed unchanged. cmd.exe reparses the arguments of a
-// batch file, and no quoting is safe for all batch files. The error omits the argument, which may
-// be a secret.
+// Check rejects arguments that cannot be passed unchanged to a batch file. cmd.exe reparses such
+// arguments, and no quoting is safe for all batch files. The error does not quote the argument,
+// which may be a secret.
 func (c Command) Check() error {
 	if !c.isBatch() {
 		return nil
@@ -128,8 +128,8 @@ type Supervisor struct {
 // process.
 func NewSupervisor(s Streams) *Supervisor {
 	k := &Supervisor{streams: s, signals: make(chan os.Signal, 1)}
-	// Use signal.Notify, because with signal.Ignore Ctrl-C would still terminate this process.
-	// SIGTERM means that the console window is closing.
+	// Catch the signals, because signal.Ignore would not keep Ctrl-C from terminating this process.
+	// On Windows, SIGTERM means that the console window is closing.
 	signal.Notify(k.signals, os.Interrupt, syscall.SIGTERM)
 	return k
 }
@@ -181,8 +181,8 @@ func joinJob() (windows.Handle, error) {
 	return job, windows.AssignProcessToJobObject(job, windows.CurrentProcess())
 }
 
-// limitJob sets the limits of a job object. It always lets processes break away from the job,
-// because starting a process with CREATE_BREAKAWAY_FROM_JOB would otherwise fail.
+// limitJob sets the limits of a job object. It always allows processes to leave the job, so that
+// the command can still start processes with CREATE_BREAKAWAY_FROM_JOB.
 func limitJob(job windows.Handle, flags uint32) error {
 	var limits windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK

@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reapOrphans makes this process a subreaper, so that it adopts its orphaned descendants. It reaps
-// them until the given channel is closed, because zombies count against the user's process limit.
-// If this process is PID 1 of a container, it adopts orphans in any case.
+// reapOrphans makes this process adopt its orphaned descendants, and reaps them until the `over`
+// channel is closed. Unreaped processes would count against the user's process limit.
 func reapOrphans(over <-chan struct{}) {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if this fails, init reaps the orphans
 	ended := make(chan os.Signal, 1)
@@ -41,9 +40,9 @@ type childInfo struct {
 	pid int32
 }
 
-// reapEnded reaps the orphaned processes that have exited. It stops early and returns false if it
-// finds an exited child that other code waits for (see the `owned` variable). It cannot skip that
-// child, because waitid returns the same child until it is reaped.
+// reapEnded reaps the orphaned processes that have exited. It returns false if it has to stop at an
+// exited child in the `owned` set. waitid keeps returning such a child until the code that started
+// the child reaps it.
 func reapEnded() bool {
 	owned.Lock()
 	defer owned.Unlock()

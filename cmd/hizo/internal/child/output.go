@@ -24,8 +24,8 @@ type outputs struct {
 	to     []*os.File
 }
 
-// add registers our end of a pipe or PTY, to be copied to one of our output streams once start is
-// called.
+// add registers a copy from this process's end of a pipe or PTY to an output stream. Copying begins
+// when o.start is called.
 func (o *outputs) add(from, to *os.File) {
 	o.from, o.to = append(o.from, from), append(o.to, to)
 }

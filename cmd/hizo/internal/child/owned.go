@@ -5,9 +5,8 @@ import (
 	"sync"
 )
 
-// owned holds the child processes whose exit status other code in this program waits for. A
-// Supervisor reaps all other children as orphans. The variable is global because children belong to
-// the whole process.
+// owned is the set of child processes that a Supervisor must not reap as orphans, because other
+// code waits for their exit status. The set is global because children belong to the whole process.
 var owned = struct {
 	sync.Mutex
 	pids map[int]bool

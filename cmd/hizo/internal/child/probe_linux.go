@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	// probeWait is how long to wait before forwarding a signal to the child. The sender may be
-	// signaling every process of the job one by one, and then the child gets the signal anyway.
+	// probeWait is how long to wait before forwarding a signal to the child. The wait leaves time
+	// to detect that the sender is signaling every process of the job, which makes forwarding
+	// unnecessary.
 	probeWait = 250 * time.Millisecond
-	// probeMemory is a time window. If signalProbe and this process receive the same signal within
-	// this window, both deliveries count as one event.
+	// probeMemory is the time window in which a signal to signalProbe and the same signal to this
+	// process count as one event.
 	probeMemory = time.Second
 )
 
 // signalProbe detects whether a signal was sent to every process of the job, as systemd and Slurm
-// do. In that case the child has already received the signal, so it must not be forwarded. The
-// kernel does not report who else received a signal. The probe therefore runs an idle process next
-// to the child, and checks whether the same signal killed it.
+// do. The child has then already received the signal, and must not get it twice. The probe runs an
+// idle process alongside the child, and checks whether the same signal killed the idle process.
 //
-// The idle process is cat, not this program, so that `killall hizo` does not reach it. It runs in
-// its own session, so signals to a process group do not reach it. Without /bin/cat, every signal is
-// forwarded.
+// The idle process is /bin/cat, so `killall hizo` does not signal it. The process runs in its own
+// session, so it also misses signals sent to the job's process group. If /bin/cat is missing, every
+// signal is forwarded.
 type signalProbe struct {
 	seen chan observedSignal
 	stop context.CancelFunc

@@ -19,8 +19,8 @@ type Streams struct{ In, Out, Err *os.File }
 // Supervisor starts children one after another. It gives each the terminal and the signals of this
 // process.
 type Supervisor struct {
-	// PassIgnored starts children with SIGHUP and SIGINT ignored if this process started that way,
-	// as under nohup.
+	// PassIgnored makes children ignore SIGHUP and SIGINT if these signals were ignored when this
+	// process started, as under nohup.
 	PassIgnored bool
 
 	ignored []os.Signal
@@ -227,8 +227,8 @@ func (c *Child) resize() {
 	}
 }
 
-// suspend restores the terminal and stops this process, or its whole process group if the argument
-// is 0. Forward handles the SIGCONT that resumes the process.
+// suspend restores the terminal settings and sends SIGSTOP to `whom`, which is this process's PID,
+// or 0 for its whole process group. Forward handles the later SIGCONT.
 func (k *Supervisor) suspend(whom int) {
 	if k.tty != nil {
 		k.tty.park()
@@ -258,13 +258,12 @@ func (k *Supervisor) resume(c *Child) {
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:
-		// There is nothing to do in either case. Without a terminal, the child was not suspended by
-		// ^Z. When this package sends SIGSTOP to the child, the sending code also suspends this
-		// process.
+		// There is nothing to do. Either there is no terminal and so no ^Z, or the child got
+		// SIGSTOP. Code in this package that sends SIGSTOP also suspends this process.
 	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.inForeground():
-		// The child tried to use the terminal from the background, but the shell has since moved
-		// this process to the foreground without sending a signal. Give the terminal to the child
-		// and resume it.
+		// The child was suspended for using the terminal from the background. The shell has since
+		// moved this process to the foreground, so give the terminal to the child and resume the
+		// child.
 		k.tty.setForeground(c.pid)
 		c.Signal(unix.SIGCONT)
 	default:

@@ -20,9 +20,8 @@ func withoutSIGTTOU(f func()) {
 	f()
 }
 
-// suspendKey returns the PTY's suspend key (normally ^Z), and false if that key is disabled. It can
-// query the master side, because Linux then returns the settings of the slave side (tty_ioctl.c,
-// tty_mode_ioctl).
+// suspendKey returns the PTY's suspend key (normally ^Z), and reports whether the key is enabled.
+// The argument can be the PTY's master side, because Linux then returns the slave side's settings.
 func suspendKey(pty *os.File) (byte, bool) {
 	t, err := unix.IoctlGetTermios(int(pty.Fd()), unix.TCGETS)
 	if err != nil || t.Lflag&unix.ISIG == 0 {

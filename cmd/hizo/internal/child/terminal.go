@@ -14,9 +14,9 @@ import (
 
 func isTerminal(f *os.File) bool { return f != nil && term.IsTerminal(int(f.Fd())) }
 
-// terminal is the terminal that this process reads from. SIGTTOU is blocked while the terminal's
-// settings are changed. Otherwise the signal would stop this process or, if caught, make the kernel
-// restart the system call forever.
+// terminal is the terminal that this process reads from. Its methods block SIGTTOU while they
+// change the terminal's settings. An uncaught SIGTTOU would suspend this process, and a caught one
+// would make the kernel restart the system call forever.
 type terminal struct {
 	fd     int
 	group  int         // process group of this process
@@ -90,9 +90,9 @@ func (t *terminal) restore() {
 	}
 }
 
-// park restores the terminal settings before this process is suspended, and prevents further
-// changes until unpark is called. A stop signal takes a moment to reach all threads. Without park,
-// a thread could switch back to raw mode in that time, and leave the shell with the wrong settings.
+// park restores the terminal settings before this process is suspended, and disables raw mode until
+// unpark is called. Otherwise another thread could re-enable raw mode just before it stops, and
+// leave the shell with the wrong settings.
 func (t *terminal) park() {
 	t.mu.Lock()
 	t.parked = true

@@ -29,7 +29,7 @@ func ReadFile(path string, most int64) ([]byte, error) {
 	return b, nil
 }
 
-// WritePrivate atomically replaces a file with one of mode 0600, and creates its directory if
+// WritePrivate atomically writes a file with mode 0600, and creates the parent directory if
 // necessary.
 func WritePrivate(path string, data []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
@@ -70,9 +70,9 @@ func WriteNew(path string, data []byte, mode os.FileMode) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// CheckNew returns an error if path exists. An empty path is accepted. Call it before requesting a
-// secret that is issued only once and will be stored with WriteNew. WriteNew fails if the file
-// exists, and the secret would then be lost.
+// CheckNew returns an error if a file exists at `path`. An empty path is accepted. Call CheckNew
+// before requesting a secret that is issued only once, so that the secret is not lost when WriteNew
+// fails.
 func CheckNew(path string) error {
 	if path == "" {
 		return nil

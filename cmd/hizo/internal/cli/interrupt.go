@@ -35,9 +35,9 @@ func (s *Session) interrupted() (string, int) {
 		"): check the current state before you repeat the command", ExitUnknownOutcome
 }
 
-// mayChange reports whether an RPC method can have side effects. It returns false only for methods
-// declared NO_SIDE_EFFECTS. Being idempotent is not enough, because a method such as Unseal still
-// changes state.
+// mayChange reports whether an RPC method can change the cluster's state. It returns false only for
+// methods whose protobuf idempotency level is NO_SIDE_EFFECTS. Methods that are merely idempotent,
+// such as Unseal, still change state.
 func mayChange(method string) bool {
 	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))

@@ -32,8 +32,8 @@ func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 // Pair returns a table with a single name-value row.
 func Pair(name, value string) Table { return Table{Rows: [][]string{{name, value}}} }
 
-// Show prints a result in the format that --format selects. The table format prints t. JSON and
-// YAML print m, with the field names of the .proto file.
+// Show prints a result in the format that --format selects. The table format prints t. The JSON and
+// YAML formats print m, with the field names of the .proto file.
 func (s *Session) Show(m proto.Message, t Table) error {
 	if s.Flags.Format == "table" {
 		return s.ShowTable(t)
@@ -45,8 +45,8 @@ func (s *Session) Show(m proto.Message, t Table) error {
 	return s.ShowJSON(b)
 }
 
-// ShowResult returns err if it is not nil, and otherwise calls Show. Callers can build t before
-// checking err, because protobuf getters accept nil.
+// ShowResult returns err if it is not nil, and otherwise calls Show. Callers can build the table
+// before checking err, because protobuf getters work on nil messages.
 func (s *Session) ShowResult(m proto.Message, err error, t Table) error {
 	if err != nil {
 		return err
@@ -94,8 +94,8 @@ func (s *Session) ShowSecretText(m proto.Message, text, path string) error {
 	return s.ShowFile(path, WriteNew(path, []byte(text+"\n"), 0o600))
 }
 
-// ShowFile reports that a command wrote its result to path, or returns err if it is not nil. It
-// prints nothing in the table format, and {"file": path} in JSON and YAML.
+// ShowFile reports that a command wrote its result to a file. It prints {"file": path} for JSON and
+// YAML, and nothing for the table format. If err is not nil, ShowFile returns err instead.
 func (s *Session) ShowFile(path string, err error) error {
 	if err != nil || s.Flags.Format == "table" {
 		return err
@@ -103,7 +103,8 @@ func (s *Session) ShowFile(path string, err error) error {
 	return s.ShowValue(map[string]string{"file": path}, Table{})
 }
 
-// ShowDocument prints text unchanged in the table format, and {key: text} in JSON and YAML.
+// ShowDocument prints text unchanged if --format is table. For JSON and YAML, it prints the object
+// {key: text}.
 func (s *Session) ShowDocument(key, text string) error {
 	if s.Flags.Format != "table" {
 		return s.ShowValue(map[string]string{key: text}, Table{})
@@ -155,8 +156,7 @@ func sameAsJSON(text, compact []byte) bool {
 }
 
 // escapeJSON escapes control and invisible characters, which a terminal would interpret or hide.
-// JSON encoders leave most of them unescaped. They occur only inside JSON strings, so escaping does
-// not change the decoded value.
+// JSON encoders leave most such characters unescaped. Escaping does not change the decoded value.
 func escapeJSON(compact []byte) []byte {
 	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
 	if !bytes.ContainsFunc(compact, hidden) {
@@ -177,8 +177,8 @@ func escapeJSON(compact []byte) []byte {
 	return b
 }
 
-// MessageJSON encodes a message as compact JSON. protojson adds random spaces on purpose, which are
-// removed here.
+// MessageJSON encodes a message as compact JSON. It removes the random spaces that protojson
+// deliberately adds.
 func MessageJSON(m proto.Message) ([]byte, error) {
 	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(m)
 	if err != nil {
@@ -208,8 +208,8 @@ type Stream struct {
 	begun  bool
 }
 
-// Print prints one result. If --format is table, it prints the given rows. Otherwise it calls
-// `encoded` to get the result as compact JSON.
+// Print prints one result. If --format is table, it prints the given rows. Otherwise it prints the
+// compact JSON that the `encoded` callback returns, in the selected format.
 func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 	if p.Session.Flags.Format == "table" {
 		if !p.begun {

@@ -19,8 +19,8 @@ const MaxInput = 1 << 20
 // program.
 func (s *Session) Ask(prompt string) ([]byte, error) {
 	fd := int(s.Stdin.Fd())
-	// Disable echo before printing the prompt. ReadPassword disables it only later, so early
-	// keystrokes would be visible.
+	// Disable echo before printing the prompt. Otherwise keys typed before term.ReadPassword starts
+	// would be visible.
 	before, err := term.MakeRaw(fd)
 	if err != nil {
 		return nil, fmt.Errorf("prompt: %w", err)
@@ -59,8 +59,8 @@ func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
 	}
 }
 
-// ReadPassword reads a password from standard input, or prompts for it. It prompts twice for a new
-// password.
+// ReadPassword reads a password from standard input if fromStdin is true, and otherwise prompts for
+// it. If isNew is true, it prompts twice.
 func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, error) {
 	if fromStdin {
 		return s.ReadStdinSecret(prompt)

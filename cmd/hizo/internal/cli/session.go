@@ -31,14 +31,15 @@ type Globals struct {
 
 // Session is what all commands share: the global flags, the standard streams and the client.
 type Session struct {
-	Ctx      context.Context
-	Flags    *Globals
-	Stdin    *os.File
-	Stdout   *os.File
-	Stderr   *os.File
-	Pipeline string         // VAULT/NAME of the pipeline selected by `hizo run --pipeline`
-	Client   *client.Client // created on first use
-	sent     sync.Map       // set of the RPC methods that this command has called
+	Ctx          context.Context
+	Flags        *Globals
+	Stdin        *os.File
+	Stdout       *os.File
+	Stderr       *os.File
+	Pipeline     string         // VAULT/NAME of the pipeline selected by `hizo run --pipeline`
+	QueueTimeout time.Duration  // client.Config.QueueTimeout; set by commands that run in jobs
+	Client       *client.Client // created on first use
+	sent         sync.Map       // set of the RPC methods that this command has called
 }
 
 // Close closes the client, if there is one.
@@ -56,7 +57,7 @@ func (s *Session) Config() (client.Config, error) {
 	}
 	cfg := client.Config{
 		Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest,
-		Pipeline: s.Pipeline,
+		Pipeline: s.Pipeline, QueueTimeout: s.QueueTimeout,
 	}
 	if s.Flags.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -101,9 +102,9 @@ func (s *Session) Connect() (*client.Client, error) {
 	return s.Client, err
 }
 
-// NoticeOnce returns a function that prints a notice from the cluster, unless it is the same as the
-// last one printed. The last notice is stored in the file at path, so that later commands do not
-// repeat it.
+// NoticeOnce returns a function that prints a notice from the cluster unless the notice repeats the
+// previous one. The last notice is saved in the given file, so later commands do not repeat it
+// either.
 func (s *Session) NoticeOnce(path string) func(string) {
 	var mu sync.Mutex
 	var shown string
@@ -140,8 +141,9 @@ func (s *Session) TokenPath() (string, error) {
 	return filepath.Join(dir, "hizo", "token"), nil
 }
 
-// warnIfReadable warns if other users can read a credential file. This is not an error, because
-// mounted credentials often have such a mode. Windows has no file modes.
+// warnIfReadable warns if other users can read a credential file. It does not fail, because
+// credential files on mounted volumes are often readable by others. It does nothing on Windows,
+// which has no file modes.
 func (s *Session) warnIfReadable(path string) {
 	if st, err := os.Stat(path); err == nil && !OnWindows && st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 {
 		s.Note("warning: others can read %s (mode %04o): chmod 600 it", path, st.Mode().Perm())

@@ -79,9 +79,8 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 	return &cli.ExitError{Code: cli.ExitRejected}
 }
 
-// values looks up the secret values that the principal received. It returns the secrets to rotate.
-// For each value that the cluster cannot invalidate itself, it also returns instructions for doing
-// so manually.
+// values looks up the secret values that the principal received. It returns the secrets to rotate
+// and, in `left`, instructions for the values that must be invalidated by hand.
 func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) (rotate, left []string, err error) {
 	query := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
 	for {

@@ -2,6 +2,7 @@ package joblogin
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"time"
 
@@ -11,39 +12,99 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// byCertificate logs in with a client certificate. Each login reads the files again, so that they
-// can be replaced during a run.
-func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, error) {
-	c.tokens.login = func(context.Context) (_ *hizov1.LoginResponse, err error) {
-		cfg := cfg
-		if cfg.Certificate, err = LoadCertificate(c.Cert, c.Key); err != nil {
+// byCertificate logs in with a client certificate or an X.509-SVID. The certificate is reloaded for
+// each login, so that it can be replaced during a run.
+func (c *Job) byCertificate(
+	ctx context.Context, cfg *client.Config, load func(context.Context) (*tls.Certificate, error),
+) error {
+	first, err := load(ctx)
+	if err != nil {
+		return err
+	}
+	// The first login uses the job's main connection. Later logins use a separate connection,
+	// because they need a new TLS handshake.
+	t, separate := c.tokens, *cfg
+	cfg.Certificate = func() (*tls.Certificate, error) {
+		if t.loggedIn.Load() {
+			return &tls.Certificate{}, nil
+		}
+		if first.Leaf != nil && t.now().After(first.Leaf.NotAfter) { // the agent has waited through an outage
+			return load(context.WithoutCancel(ctx))
+		}
+		return first, nil
+	}
+	t.credential = func(context.Context) (*hizov1.StartRequest, error) {
+		if isSVID(first) {
+			svid := &hizov1.LoginSPIFFERequest{Workload: c.As}
+			return &hizov1.StartRequest{Login: &hizov1.StartRequest_Spiffe{Spiffe: svid}}, nil
+		}
+		own := &hizov1.LoginCertificateRequest{}
+		return &hizov1.StartRequest{Login: &hizov1.StartRequest_Certificate{Certificate: own}}, nil
+	}
+	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
+		if t.token == "" {
+			return loginCertificate(ctx, t.auth, first, c.As, 0)
+		}
+		cert, err := load(ctx)
+		if err != nil {
 			return nil, err
 		}
-		return WithCertificate(s.Ctx, cfg, c.As, 0)
+		separate.Certificate = func() (*tls.Certificate, error) { return cert, nil }
+		return WithCertificate(ctx, separate, c.As, 0)
 	}
-	return c.tokens.connect(s, cfg)
+	return nil
 }
 
-// reloginMargin is how early a job replaces a token that is about to reach its maximum lifetime.
-// The job does so by logging in again with its secret ID. The margin is longer than the interval
-// between token renewals, so at least one renewal attempt falls within it.
+// byJWT logs in with a JWT. Each login reads the JWT again, because issuers such as Kubernetes
+// rotate it.
+func (c *Job) byJWT(s *cli.Session, cfg client.Config) {
+	t := c.tokens
+	read := func(ctx context.Context) (string, error) { return c.checkedToken(ctx, s, cfg) }
+	if c.WorkloadToken == "-" { // read standard input now, before the command inherits it
+		token, err := read(s.Ctx)
+		read = func(context.Context) (string, error) {
+			if t.token != "" {
+				return "", errCredentialExhausted
+			}
+			return token, err
+		}
+	}
+	t.credential = func(ctx context.Context) (*hizov1.StartRequest, error) {
+		token, err := read(ctx)
+		jwt := &hizov1.LoginTokenRequest{Token: token, Workload: c.As, ClientKey: NewClientKey()}
+		return &hizov1.StartRequest{Login: &hizov1.StartRequest_Jwt{Jwt: jwt}}, err
+	}
+	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
+		request, err := t.credential(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return t.auth.LoginToken(ctx, request.GetJwt())
+	}
+}
+
+// reloginMargin is how early a job logs in again with its secret ID, measured back from the token's
+// maximum expiry. It is longer than the token refresh interval, so that at least one refresh
+// happens within the margin.
 const reloginMargin = 2 * time.Hour
 
 var errCredentialExhausted = errors.New("the credential of this job allows no further login")
 
-// bySecretID logs in with a secret ID. Until the secret ID expires, this process can reuse it to
-// get a new token. Other processes cannot reuse it, because a repeated login must present the same
-// random client key as the first login (see NewClientKey).
-func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, error) {
+// bySecretID logs in with a secret ID. Only this process can reuse the secret ID, because later
+// logins must present the same random client key as the first login (see NewClientKey).
+func (c *Job) bySecretID(s *cli.Session) error {
 	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
 	if err == nil {
 		err = c.checkNoCopy(request.GetSecretId())
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	t := c.tokens
 	t.needsValidToken = true
+	t.credential = func(context.Context) (*hizov1.StartRequest, error) {
+		return &hizov1.StartRequest{Login: &hizov1.StartRequest_SecretId{SecretId: request}}, nil
+	}
 	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		request.ReplaceToken = t.token != ""
 		if request.ReplaceToken && (t.credentialEnd <= t.maxExpiry || t.now().Add(reloginMargin).Unix() < t.maxExpiry) {
@@ -51,18 +112,7 @@ func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, err
 		}
 		return t.auth.LoginWorkload(ctx, request)
 	}
-	return t.connect(s, cfg)
-}
-
-// connect creates the session's client with t as its token source, and logs in.
-func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.Client, err error) {
-	cfg.Token = t.get
-	if s.Client, err = client.New(cfg); err != nil {
-		return nil, err
-	}
-	t.auth = s.Client.Auth()
-	_, err = t.get(s.Ctx)
-	return s.Client, err
+	return nil
 }
 
 // refresh logs in again. If the login fails, it renews the current token instead. A failed login is
@@ -71,21 +121,45 @@ func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.C
 func (t *workloadTokens) refresh(ctx context.Context) error {
 	response, err := t.login(ctx)
 	if err == nil {
-		t.token, t.maxExpiry, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(),
-			response.GetCredentialExpiresUnix()
+		t.accept(response)
 	} else if t.auth != nil && t.now().Before(t.expires) {
-		response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{})
-	}
-	if err == nil {
-		t.expires = time.Unix(response.GetExpiresUnix(), 0)
+		if response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{}); err == nil {
+			t.setExpiry(response)
+		}
 	}
 	return err
+}
+
+// accept stores the token of a login. The caller must hold t.mu.
+func (t *workloadTokens) accept(login *hizov1.LoginResponse) {
+	t.token, t.maxExpiry, t.credentialEnd = login.GetToken(), login.GetMaxExpiresUnix(), login.GetCredentialExpiresUnix()
+	t.setExpiry(login)
+	t.loggedIn.Store(true)
+	t.reportLogin()
+}
+
+// setExpiry schedules the next refresh for when four fifths of the token's lifetime have passed.
+func (t *workloadTokens) setExpiry(login *hizov1.LoginResponse) {
+	t.expires = time.Unix(login.GetExpiresUnix(), 0)
+	t.renew = t.expires.Add(-max(t.expires.Sub(t.now())/5, 0))
+}
+
+// reportLogin passes the latest possible expiry of the login to t.report, as soon as that expiry is
+// known and only once. The caller must hold t.mu.
+func (t *workloadTokens) reportLogin() {
+	if end := max(t.maxExpiry, t.credentialEnd); end != 0 && t.report != nil {
+		t.report(time.Unix(end, 0))
+		t.report = nil
+	}
 }
 
 // keepAlive refreshes the token before it expires, even if no call needs it. It returns when ctx is
 // done or the token has expired.
 func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
 	for values.Sleep(ctx, retryLogin) {
+		if !t.loggedIn.Load() { // the job is still starting
+			continue
+		}
 		_, _ = t.get(ctx) // ignore the error: get fails only if the token has expired, which is checked below
 		t.mu.Lock()
 		over := !t.now().Before(t.expires)
@@ -98,8 +172,8 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 }
 
 // KeepAlive renews the token in the background until ctx is done. It first prints how long the
-// token can be renewed. The returned channel is closed once that message is printed, or if the
-// cluster does not respond.
+// token can be renewed. The returned channel is closed after that message, or when the cluster
+// fails to respond.
 func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
 	reported := make(chan struct{})
 	t := c.tokens
@@ -115,9 +189,10 @@ func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format st
 	} else if c.Given() {
 		further = ", and longer while this job's identity is valid"
 	}
-	if end := max(t.maxExpiry, t.credentialEnd); end != 0 {
-		note("hizo: the login is renewed until %s%s", time.Unix(end, 0).UTC().Format(time.RFC3339), further)
+	t.report = func(end time.Time) {
+		note("hizo: the login is renewed until %s%s", end.UTC().Format(time.RFC3339), further)
 	}
+	t.reportLogin()
 	close(reported)
 	go t.keepAlive(ctx, note)
 	return reported
@@ -130,9 +205,8 @@ type TokenState struct {
 	CredentialEnd time.Time // expiry of the login credential, with which new tokens are obtained
 }
 
-// ForceRefresh refreshes the token as if it expired in one minute. If atMaximum is true, it also
-// pretends that the token cannot be renewed beyond that time. It lets tests trigger a refresh
-// without waiting for hours.
+// ForceRefresh lets tests trigger a token refresh. It pretends that the token expires in one
+// minute. If atMaximum is true, it also pretends that the token cannot be renewed.
 func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
 	t := c.tokens
 	t.mu.Lock()

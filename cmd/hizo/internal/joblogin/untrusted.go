@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// The cluster cannot distinguish the credential proxy (the broker) from a job that has stolen the
-// proxy's login credential. This file detects the ways in which a job could obtain that credential.
+// This file detects ways in which an untrusted job could steal the login credential of this
+// process. The cluster could not distinguish such a job from this process.
 
 // CheckExposure returns an error that describes how a job running as uid could obtain this
 // process's credential, or nil if it finds no way.
@@ -63,9 +63,9 @@ func (c *Job) loginFile(s *cli.Session) string {
 	return path
 }
 
-// checkNoCopy returns an error if the credential appears in the environment or arguments of any
-// process that a job of this user could inspect. A typical cause is `echo "$TOKEN" | hizo ...` with
-// TOKEN exported. The check runs only on the first call, before the job starts.
+// checkNoCopy returns an error if a job could read the credential from the environment or arguments
+// of a running process. A typical cause is `echo "$TOKEN" | hizo ...` with TOKEN exported. Only the
+// first call, made before the job starts, runs the check.
 func (w *Federated) checkNoCopy(credential string) error {
 	if !w.RejectCopies {
 		return nil
@@ -75,7 +75,8 @@ func (w *Federated) checkNoCopy(credential string) error {
 		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
 	}
 	credential = strings.TrimSpace(credential)
-	// checked separately, because HardenProcess made /proc/self/environ unreadable
+	// Check this process's environment directly, because HardenProcess made /proc/self/environ
+	// unreadable.
 	for _, entry := range os.Environ() {
 		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
 			return reject("the variable " + variable)

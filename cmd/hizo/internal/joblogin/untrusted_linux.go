@@ -9,10 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readableBy checks whether the user with the given uid might be able to read a file after this
-// process has read it. It returns the file's resolved path if so, and "" otherwise. The user's
-// groups are not known yet, so a file that any group can read counts as readable. That rule also
-// covers ACLs, whose mask is stored in the group permission bits.
+// readableBy returns the resolved path of a credential file if the given user might be able to read
+// the file, and "" otherwise. The user's groups are not known yet, so any group-readable file
+// counts as readable. The group permission bits also reflect access granted by ACLs.
 func readableBy(uid int, path string) string {
 	if path == "-" {
 		path = "/proc/self/fd/0"

@@ -90,8 +90,8 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &cli.Session{Flags: &cli.Globals{}}
-		_, byID := (&Job{Federated: login, SecretIDFile: file}).bySecretID(s, client.Config{})
-		_, byToken := (&Job{Federated: login}).loginToken(t.Context(), s, client.Config{}, nil, 0)
+		byID := (&Job{Federated: login, SecretIDFile: file}).bySecretID(s)
+		_, byToken := (&Job{Federated: login}).checkedToken(t.Context(), s, client.Config{})
 		if got := fmt.Sprint(byID, byToken); strings.Count(got, want) != 2 || strings.Contains(got, credential) {
 			t.Errorf("got %s, want %s twice", got, want)
 		}

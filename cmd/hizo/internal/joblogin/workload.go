@@ -2,7 +2,6 @@ package joblogin
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -31,7 +30,7 @@ import (
 )
 
 // Federated holds the flags for logging in with an existing platform identity, from Kubernetes, a
-// CI system or SPIFFE. That identity and the Hizo token that it is exchanged for are kept only in
+// CI system or SPIFFE. The platform's credential and the resulting Hizo token are kept only in
 // memory.
 type Federated struct {
 	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. Without another login: HIZO_WORKLOAD_TOKEN_FILE."`
@@ -62,9 +61,9 @@ func (w *Federated) Given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
 }
 
-// FromEnvironment selects a login with the workload token in the file that HIZO_WORKLOAD_TOKEN_FILE
-// names, and reports whether it did so. Call it when no login flag is given. The variable is
-// ignored if a Hizo token file is set explicitly.
+// FromEnvironment sets w.WorkloadToken from HIZO_WORKLOAD_TOKEN_FILE, and reports whether a
+// workload token is now configured. The variable is ignored if a Hizo token file is set explicitly.
+// Call FromEnvironment only if no login flag is given.
 func (w *Federated) FromEnvironment(s *cli.Session) bool {
 	if s.Flags.TokenFile == "" {
 		w.WorkloadToken = values.Identity(values.WorkloadTokenFile)
@@ -81,50 +80,48 @@ func (w *Federated) Login(
 		if err != nil {
 			return nil, err
 		}
-		return loginSPIFFE(ctx, cfg, cert, w.As, ttl)
+		cfg.Certificate = func() (*tls.Certificate, error) { return cert, nil }
+		return WithCertificate(ctx, cfg, w.As, ttl)
+	}
+	token, err := w.checkedToken(ctx, s, cfg)
+	if err != nil {
+		return nil, err
 	}
 	cl, err := client.New(cfg)
 	if err != nil {
 		return nil, err
 	}
 	defer cl.Close()
-	return w.loginToken(ctx, s, cfg, cl, ttl)
-}
-
-// loginToken logs in with a JWT.
-func (w *Federated) loginToken(
-	ctx context.Context, s *cli.Session, cfg client.Config, cl *client.Client, ttl int64,
-) (*hizov1.LoginResponse, error) {
-	token, err := w.token(ctx, s, cfg)
-	if err == nil {
-		err = w.checkNoCopy(token)
-	}
-	if err != nil {
-		return nil, err
-	}
 	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{
 		Token: token, Workload: w.As, ClientKey: NewClientKey(), TtlSeconds: ttl,
 	})
 }
 
-// NewClientKey generates the random client key for one login. If the response is lost and the
-// request is retried, the key proves that the same client is retrying.
+// checkedToken returns the JWT to log in with, if checkNoCopy accepts it.
+func (w *Federated) checkedToken(ctx context.Context, s *cli.Session, cfg client.Config) (string, error) {
+	token, err := w.token(ctx, s, cfg)
+	if err == nil {
+		err = w.checkNoCopy(token)
+	}
+	return token, err
+}
+
+// NewClientKey generates a random key to send with a login request. If the request is retried after
+// a lost response, the key proves that the retry comes from the same client.
 func NewClientKey() []byte {
 	key := make([]byte, 32)
 	rand.Read(key) // rand.Read never returns an error
 	return key
 }
 
-func loginSPIFFE(
-	ctx context.Context, cfg client.Config, cert *tls.Certificate, as string, ttl int64,
+// loginCertificate logs in with the certificate that the connection presents.
+func loginCertificate(
+	ctx context.Context, auth hizov1.AuthServiceClient, cert *tls.Certificate, as string, ttl int64,
 ) (*hizov1.LoginResponse, error) {
-	cfg.Certificate = func() (*tls.Certificate, error) { return cert, nil }
-	cl, err := client.New(cfg)
-	if err != nil {
-		return nil, err
+	if isSVID(cert) {
+		return auth.LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: as, TtlSeconds: ttl})
 	}
-	defer cl.Close()
-	return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: as, TtlSeconds: ttl})
+	return auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{TtlSeconds: ttl})
 }
 
 // isSVID reports whether a certificate has the form of an X.509-SVID: one URI, with the scheme
@@ -268,54 +265,20 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	return tokenFrom([]byte(response.Value), nil)
 }
 
-// connectAndLogin returns a logged-in client, which logs in again shortly before its token expires.
-// Each login reads the machine's identity again, because projected tokens and SVIDs are rotated.
-func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
-	cfg.Token = tokens.get
-	var svid atomic.Pointer[tls.Certificate] // SPIFFE client certificate; set only during the first login
-	if w.SPIFFE {
-		cert, err := fetchSVID(s.Ctx)
-		if err != nil {
-			return nil, err
-		}
-		svid.Store(cert)
-		defer svid.Store(nil)
-		cfg.Certificate = func() (*tls.Certificate, error) { return cmp.Or(svid.Load(), &tls.Certificate{}), nil }
-	}
-	cl, err := client.New(cfg)
-	if err != nil {
-		return nil, err
-	}
-	tokens.auth = cl.Auth()
-	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
-		switch {
-		case w.WorkloadToken == "-" && tokens.token != "": // standard input cannot be read again: the command has inherited it
-			return nil, errCredentialExhausted
-		case !w.SPIFFE:
-			return w.loginToken(ctx, s, cfg, cl, 0)
-		case svid.Load() != nil:
-			return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: w.As})
-		}
-		// Log in over a new connection. The certificate (SVID) may have been rotated, and a new
-		// certificate requires a new TLS handshake.
-		return w.Login(ctx, s, cfg, 0)
-	}
-	if _, err := tokens.get(s.Ctx); err != nil {
-		cl.Close()
-		return nil, err
-	}
-	return cl, nil
-}
-
 // workloadTokens is a token source that keeps a workload's token valid by logging in again or
 // renewing it.
 type workloadTokens struct {
+	// returns a StartRequest with only the login credential set
+	credential      func(ctx context.Context) (*hizov1.StartRequest, error)
 	login           func(ctx context.Context) (*hizov1.LoginResponse, error)
 	now             func() time.Time
 	auth            hizov1.AuthServiceClient // client for token renewals; nil disables renewal
 	needsValidToken bool                     // whether a new login requires an unexpired token
 
+	loggedIn atomic.Bool // whether a token has been obtained; can be read without holding mu
+
 	mu      sync.Mutex
+	report  func(end time.Time) // tells the user how long the login lasts; may be nil
 	token   string
 	renew   time.Time // time after which the token is refreshed
 	expires time.Time
@@ -324,9 +287,8 @@ type workloadTokens struct {
 	maxExpiry, credentialEnd int64
 }
 
-// loginQueueTimeout is how long a job waits for its turn to log in. Logins are queued when many
-// jobs log in from one address.
-const loginQueueTimeout = 10 * time.Minute
+// queueTimeout is how long a job waits for a busy cluster when many jobs start at once.
+const queueTimeout = 10 * time.Minute
 
 // retryLogin is the pause after a failed login while the old token is still valid.
 const retryLogin = 10 * time.Second
@@ -339,8 +301,8 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 		return t.token, nil
 	}
 	if t.token != "" && t.needsValidToken && !now.Before(t.expires) {
-		// A new login requires a valid token, and this token has expired. Return it anyway, because
-		// the cluster still accepts it for renewing the leases that it obtained.
+		// The token has expired, and a new login would require a valid token. Return the expired
+		// token anyway: the cluster still accepts it for renewing leases that were created with it.
 		return t.token, nil
 	}
 	if err := t.refresh(ctx); err != nil {
@@ -350,7 +312,6 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 		}
 		return "", err
 	}
-	t.renew = t.expires.Add(-max(t.expires.Sub(now)/5, 0))
 	return t.token, nil
 }
 
@@ -372,9 +333,19 @@ func (c *Job) InheritedEnv() []string {
 	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
 }
 
-// Connect returns an authenticated client. Any token that it obtains stays in memory. The login and
-// later calls share one connection, because opening another connection costs three round trips.
+// Connect returns an authenticated client. If it has to log in, the token is kept only in memory,
+// and later calls reuse the login's connection.
 func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
+	cl, err := c.newClient(s)
+	if err == nil && c.tokens != nil {
+		_, err = c.tokens.get(s.Ctx)
+	}
+	return cl, err
+}
+
+// newClient creates the session's client. It sets c.tokens unless the job uses the token file.
+func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
+	s.QueueTimeout = queueTimeout
 	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
 		return s.Connect()
 	}
@@ -382,15 +353,32 @@ func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.LoginQueue = loginQueueTimeout
 	c.tokens = &workloadTokens{now: time.Now}
 	switch {
+	case c.SPIFFE:
+		err = c.byCertificate(s.Ctx, &cfg, fetchSVID)
 	case c.Given():
-		return c.connectAndLogin(s, cfg, c.tokens)
+		c.byJWT(s, cfg)
 	case c.Cert != "":
-		return c.byCertificate(s, cfg)
+		err = c.byCertificate(s.Ctx, &cfg, func(context.Context) (*tls.Certificate, error) {
+			load, err := LoadCertificate(c.Cert, c.Key)
+			if err != nil {
+				return nil, err
+			}
+			return load()
+		})
+	default:
+		err = c.bySecretID(s)
 	}
-	return c.bySecretID(s, cfg)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Token = c.tokens.get
+	if s.Client, err = client.New(cfg); err != nil {
+		return nil, err
+	}
+	c.tokens.auth = s.Client.Auth()
+	return s.Client, nil
 }
 
 // WithSecretID logs in as a workload with a secret id.
@@ -430,15 +418,16 @@ func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.
 // the cluster's CA. For an SVID, the `as` argument selects the workload. The TTL is in seconds, and
 // 0 means the default.
 func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
-	if cert, err := cfg.Certificate(); err == nil && isSVID(cert) {
-		return loginSPIFFE(ctx, cfg, cert, as, ttl)
+	cert, err := cfg.Certificate()
+	if err != nil {
+		return nil, err
 	}
 	cl, err := client.New(cfg)
 	if err != nil {
 		return nil, err
 	}
 	defer cl.Close()
-	return cl.Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{TtlSeconds: ttl})
+	return loginCertificate(ctx, cl.Auth(), cert, as, ttl)
 }
 
 // LoadCertificate reads a client certificate and its private key from PEM files.

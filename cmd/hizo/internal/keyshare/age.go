@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Each key holder has a private key for the age encryption tool, called an age identity. The
-// holder's Shamir share of the unseal key is encrypted so that only this identity can decrypt it.
+// Each key holder has a Shamir share of the unseal key. The share is encrypted with the age tool.
+// The holder's private key, which decrypts it, is called an age identity.
 
 // ParseRecipients parses the --key-holder flags. Each value is an age recipient (a public key), or
 // @FILE for a file that contains a recipient.

@@ -16,8 +16,8 @@ type BrokerFlags struct {
 	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 
-// NewBroker returns a credential proxy (a broker) and a function that closes it. The broker's
-// sockets are created below the directory `under`, or on any tmpfs if `under` is "".
+// NewBroker returns a credential proxy (a broker) and a function that closes it. The `under`
+// argument is the parent directory for the proxy's sockets. If it is "", any tmpfs is used.
 func (f *BrokerFlags) NewBroker(
 	s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any),
 ) (*broker.Broker, func()) {

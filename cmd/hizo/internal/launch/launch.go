@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// startAdvice returns a hint on how to invoke a command that failed to start but would have started
-// from a shell. It returns "" if there is no hint.
+// startAdvice returns a hint on how to invoke a command that failed to start, or "" if there is no
+// hint.
 func startAdvice(command string, err error) string {
 	switch {
 	case cli.OnWindows && strings.EqualFold(filepath.Ext(command), ".ps1"):
@@ -50,8 +50,8 @@ func CloseSource(s *cli.Session, source *values.Cluster) {
 	}
 }
 
-// CannotStart handles an error from starting a command. If the system could not start the command,
-// it reports that with the exit code that a shell would use. It returns any other error unchanged.
+// CannotStart handles a failure to start a command. It prints err and returns an error with the
+// exit code that a shell would use. If err is not such a failure, it is returned unchanged.
 func CannotStart(s *cli.Session, command string, err error) error {
 	if e, ok := errors.AsType[*exec.Error](err); ok {
 		err = e.Err

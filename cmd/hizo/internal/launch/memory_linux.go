@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HardenProcess keeps secret values out of core dumps and away from debuggers of the same user. The
-// child command is not affected, because exec resets the setting.
+// HardenProcess disables core dumps of this process and prevents the same user's debuggers from
+// attaching to it. Child processes are not affected, because exec resets the setting.
 func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // best effort
 
 // MemoryFile creates an anonymous, read-only file in memory. The file is freed when its last
@@ -33,6 +33,6 @@ func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error
 	return f, nil
 }
 
-// DescriptorPath returns the path through which a process that inherited f under the same
-// descriptor number can open it.
+// DescriptorPath returns the path at which a child process can open f. The child must inherit f
+// under the same descriptor number.
 func DescriptorPath(f *os.File) string { return fmt.Sprintf("/proc/self/fd/%d", f.Fd()) }

@@ -1,10 +1,9 @@
 // Package mask hides known values in a stream.
 //
-// A Masker searches for all values at once (Aho and Corasick, 1975) and replaces every byte that is
-// part of a match. Overlapping values are therefore hidden completely, and the result does not
-// depend on how the stream is split into writes. Bytes that could be the start of a value are
-// buffered, without a timeout, until later bytes confirm or rule out the match. Otherwise a value
-// that is written in two halves would leak.
+// A Masker searches for all values at once with the Aho-Corasick algorithm. It replaces every byte
+// that is part of a match, so overlapping values are hidden completely. A value may be split across
+// writes. Bytes that could start a value are therefore buffered, without a timeout, until later
+// bytes confirm or rule out the match.
 package mask
 
 import (
@@ -18,8 +17,8 @@ import (
 // Replacement is written in place of a masked value, or of several adjacent values.
 const Replacement = "****"
 
-// piece is the maximum length of a search pattern, in bytes. Longer values are split into several
-// patterns. This also limits how much output is buffered.
+// The `piece` constant is the maximum length of a search pattern, in bytes, and so also limits how
+// much output is buffered. Longer values are split into several patterns.
 const piece = 4 << 10
 
 // Patterns are the byte strings to hide. They hold secret values, so call Wipe after use.
@@ -38,8 +37,9 @@ type node struct {
 	b              byte
 }
 
-// New builds the patterns that mask the given values. Each value is matched verbatim, with terminal
-// line endings, line by line, and in its base64, URL, hexadecimal, JSON and Go encodings.
+// New builds the patterns that mask the given values. Besides the exact value, the patterns match
+// its individual lines, its form with CRLF line endings, and its base64, URL, hexadecimal, JSON and
+// Go encodings.
 func New(values ...[]byte) *Patterns {
 	p := &Patterns{nodes: make([]node, 1)}
 	for _, v := range values {
@@ -97,8 +97,8 @@ func (p *Patterns) step(at int32, b byte) int32 {
 	return 0
 }
 
-// next returns the state after reading a byte: the node of the longest suffix of the input that is
-// a prefix of a pattern.
+// next returns the node that the search moves to after reading byte b. The node represents the
+// longest pattern prefix that the input currently ends with.
 func (p *Patterns) next(at int32, b byte) int32 {
 	for {
 		if n := p.step(at, b); n != 0 || at == 0 {
@@ -167,8 +167,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 	return len(b), m.flush()
 }
 
-// Close flushes the buffered bytes. Bytes that match only the beginning of a value are written
-// unmasked. It does not close the underlying writer.
+// Close flushes the buffered bytes, without masking an incomplete match. It does not close the
+// underlying writer.
 func (m *Masker) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -29,8 +29,8 @@ const GuardCommand = "__guard"
 // only directories with this prefix.
 const prefix = "hizo-run-"
 
-// onDisk is true on macOS and Windows, which have no tmpfs. Any directory is accepted there, and
-// the caller must warn the user that the files are on disk.
+// onDisk is true on macOS and Windows, which have no tmpfs. On these systems, New accepts any
+// parent directory, and the caller must warn the user that the files are on disk.
 const onDisk = runtime.GOOS != "linux"
 
 // ErrNoMemory means that there is no writable tmpfs.
@@ -52,8 +52,8 @@ func candidates() []string {
 	return []string{os.Getenv("XDG_RUNTIME_DIR"), fmt.Sprintf("/run/user/%d", os.Getuid()), "/dev/shm"}
 }
 
-// New creates a private directory below the given directory, which must be on a tmpfs. If the
-// argument is "", New looks for a writable tmpfs.
+// New creates a private directory. The `under` argument is the parent directory, which must be on a
+// tmpfs. If it is "", New looks for a writable tmpfs.
 func New(under string) (*Dir, error) {
 	where := []string{under}
 	if under == "" {

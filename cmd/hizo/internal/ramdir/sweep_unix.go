@@ -12,9 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockedSuffix is appended to a directory's name once the creating process has locked the
-// directory. Sweep considers only directories with this suffix, so it never removes a directory
-// that was just created and is not locked yet.
+// lockedSuffix is appended to a directory's name once its creator has locked it. Sweep ignores
+// directories without the suffix, so it cannot remove a new directory that is not locked yet.
 const lockedSuffix = ".locked"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's new

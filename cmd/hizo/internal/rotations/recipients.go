@@ -20,8 +20,8 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	}
 }
 
-// noteRecipients prints the identities that received the secret value that a rotation is replacing.
-// The `before` argument is the rotation's status from before the rotation started.
+// noteRecipients prints the identities that received the secret value that is being replaced. The
+// `before` argument is the rotation status as it was before this rotation started.
 func noteRecipients(s *cli.Session, before *hizov1.Rotation) {
 	unknown := false
 	for _, e := range before.GetRecipients() {

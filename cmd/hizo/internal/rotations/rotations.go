@@ -10,9 +10,10 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Start requests a rotation of a secret. If `reset` is true, the cluster does not first verify that
-// the current value still works. The `before` argument is the rotation's status before the request,
-// or nil. If an earlier attempt is still in progress, the error is a [cli.RotationFailedError].
+// Start requests a rotation of a secret. If `reset` is true, the cluster skips its check that the
+// current value still works. The `before` argument is the rotation status that the caller fetched
+// earlier, or nil. Start returns a [cli.RotationFailedError] if an earlier attempt is still in
+// progress.
 func Start(
 	s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation,
 ) (*hizov1.RunRotationResponse, error) {

@@ -19,7 +19,8 @@ import (
 // File is the parsed content of a secrets file.
 type File struct {
 	Format string
-	// keyed by path relative to the import's destination; "" is the destination itself
+	// Each key is a path relative to the import destination. The key "" means the destination
+	// itself.
 	Secrets map[string]Secret
 	Notes   []string // warnings for the user
 }
@@ -30,9 +31,9 @@ var (
 	looksCSV    = regexp.MustCompile(`^Key,Value\r?\n`)
 )
 
-// Parse parses a secrets file. The format is "env", "json" or "yaml" for plain names and values.
-// The format "auto" detects these formats, and also the exports of other tools. The result has at
-// least one secret, and each secret has at least one field.
+// Parse parses a secrets file. The format is "env", "json", "yaml" or "auto". With "auto", Parse
+// detects the format, and also recognizes files exported by other tools. The result has at least
+// one secret, and each secret has at least one field.
 func Parse(text []byte, format string) (*File, error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if !utf8.Valid(text) {
@@ -63,7 +64,7 @@ func Parse(text []byte, format string) (*File, error) {
 // add adds a field to a secret.
 func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	s := f.Secrets[path]
-	// keep the name out of the error: in a malformed file it could be a secret value
+	// Leave the field name out of the error. In a malformed file, the name could be a secret value.
 	if _, err := name.Field(field); err != nil {
 		return fmt.Errorf("the name of field number %d is not valid: use up to %d letters, digits, '-', '_' and '.'",
 			len(s.Fields)+1, name.MaxField)

@@ -6,8 +6,8 @@
 //	{"TOKEN": "text", "PORT": 5432, "KEY": {"$base64": "/wA="}}
 //	{"$secrets": {"app": {"TOKEN": "text"}, "db/main": {"password": "text"}}}
 //
-// {"$json": VALUE} stands for the JSON value VALUE. It escapes an object that could be mistaken for
-// a "$base64", "$secrets" or "$json" wrapper.
+// {"$json": VALUE} is read as the literal JSON value VALUE. Use it to escape an object that has the
+// key "$base64", "$secrets" or "$json".
 //
 // Errors never contain a secret value. Errors from the JSON and YAML libraries may quote the input,
 // so this package reports only the position of such an error.
@@ -29,7 +29,9 @@ import (
 // Secret is the content of one secret version.
 type Secret struct {
 	Fields map[string][]byte
-	JSON   []string // sorted names of the fields whose values are non-string JSON; an empty value means null
+	// sorted names of the fields that hold JSON other than a string; an empty field value means
+	// null
+	JSON []string
 }
 
 // Names returns the sorted names of the fields.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"sync"
 )
 
 // recognize returns the name of the tool that exported a JSON document, or "" if the document holds
@@ -36,8 +37,8 @@ func recognize(doc []byte) string {
 	return ""
 }
 
-// export parses one JSON document that the given tool exported. If the file contains several
-// documents, the name of each secret is used as its path.
+// export parses one JSON document that the given tool exported. The `several` argument says that
+// the file has more than one document. In that case, each secret's name becomes its path.
 func (f *File) export(tool string, doc []byte, several bool) error {
 	switch tool {
 	case "Hizo":
@@ -74,8 +75,7 @@ func (f *File) vault(doc []byte) error {
 	return f.object("", inner.Data)
 }
 
-// doppler parses the output of `doppler secrets --json`. The output of `doppler secrets download`
-// needs no special parser, because it holds plain names and values.
+// doppler parses the output of `doppler secrets --json`.
 func (f *File) doppler(doc []byte) error {
 	return members(doc, func(field string, raw json.RawMessage) error {
 		var v struct{ Computed *string }
@@ -173,7 +173,10 @@ func (f *File) onePassword(doc []byte, several bool) error {
 
 var (
 	notInVariable = regexp.MustCompile(`\W+`)
-	notInPath     = regexp.MustCompile(`[^\pL\pN/_.+=:,-]+`)
+	// compiled on first use, because the Unicode classes would slow down every start of hizo
+	notInPath = sync.OnceValue(func() *regexp.Regexp {
+		return regexp.MustCompile(`[^\pL\pN/_.+=:,-]+`)
+	})
 )
 
 // pathOf returns the Hizo path for a secret that another tool exported under the given title. If
@@ -182,7 +185,7 @@ func (f *File) pathOf(title string, several bool) (string, error) {
 	if !several {
 		return "", nil
 	}
-	path := f.rename(strings.Trim(title, "/"), notInPath)
+	path := f.rename(strings.Trim(title, "/"), notInPath())
 	if _, twice := f.Secrets[path]; twice {
 		return "", fmt.Errorf("two secrets would have the path %s: import them one by one", path)
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -36,8 +37,11 @@ type Job struct {
 	Partition string `json:"partition,omitempty"`
 }
 
-// jobName matches the names that are safe to use as a directory name.
-var jobName = regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
+// jobName matches JOB@NODE names that are safe to use as directory names. It is compiled on first
+// use, to keep hizo's startup fast.
+var jobName = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
+})
 
 func (j Job) name() string { return j.ID + "@" + j.Node }
 
@@ -50,7 +54,7 @@ func JobOf(getenv func(string) string) (Job, error) {
 		User: getenv("SLURM_JOB_USER"), Partition: getenv("SLURM_JOB_PARTITION"),
 	}
 	// reject the maximum UID, which system calls interpret as "do not change the user"
-	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) {
+	if err != nil || uid == math.MaxUint32 || !jobName().MatchString(j.name()) {
 		return Job{},
 			errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
 	}
@@ -76,10 +80,8 @@ func (j Job) Begin(runDir, token string) error {
 	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID))
 }
 
-// End removes the files that Begin wrote. It returns the job as Begin recorded it, because Slurm
-// may provide less information after a job (in the Epilog) than before it (in the Prolog). The
-// `used` result is false if the job never read its token. The caller can then skip contacting the
-// cluster, which avoids a delay and a failed login in the audit log.
+// End removes the files that Begin wrote. It returns the Job that Begin saved, which may be more
+// complete than j. The `used` result is false if the job never read its token.
 func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	dir := filepath.Join(runDir, j.name())
 	if err := onlyRootWrites(dir); errors.Is(err, fs.ErrNotExist) {

@@ -1,13 +1,14 @@
 // Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it
 // logs in as a workload.
 //
-// Slurm runs the Prolog script before each job and the Epilog script after it. Both run as root on
-// machines with untrusted users. So they use only directories that only root can write to, and read
-// nothing that a job has written. The user's files are removed by a process running as that user.
+// Slurm runs the Prolog script before each job and the Epilog script after it. Both scripts run as
+// root on machines with untrusted users. They therefore use only directories writable by root
+// alone, and never read a job's files. A job's files are removed by a process that runs as the
+// job's user.
 //
-// Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time
-// limit, report errors to syslog, and always exit with 0. After a failed Prolog the job has no
-// token. After a failed Epilog its leases last until they expire.
+// Failure model: Slurm drains a node whose Prolog or Epilog fails. To avoid that, the scripts have
+// a time limit, report errors to syslog, and always exit with 0. After an error in the Prolog, the
+// job has no token. After an error in the Epilog, the job's leases stay valid until they expire.
 package slurm
 
 import (
@@ -142,9 +143,8 @@ func Open(dir string) (*Site, error) {
 	return s, err
 }
 
-// Sign returns an ES256-signed JWT for a job on its node. The token's subject is JOB@NODE. Every
-// login writes the subject to the audit log, so the job can be identified there even if no other
-// claims are recorded.
+// Sign returns an ES256-signed JWT for a job. The JWT's subject is JOB@NODE, which identifies the
+// job in the audit log.
 func (s *Site) Sign(j Job) (string, error) {
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: s.key}, nil)
 	if err != nil {

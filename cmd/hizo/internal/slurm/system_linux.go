@@ -52,9 +52,9 @@ func belongsToRoot(path string, allowedBit fs.FileMode) error {
 	return nil
 }
 
-// grantRead lets one user read a root-owned file through a POSIX ACL (acl(5), encoded as in
-// linux/posix_acl_xattr.h). On file systems without ACLs it falls back to chown. An ACL is
-// preferred, because a user who owns the file could also write to it and fill up /run.
+// grantRead lets one user read a root-owned file by setting a POSIX ACL (see acl(5) and
+// linux/posix_acl_xattr.h). It uses chown only on file systems without ACLs, because an owner could
+// also write to the file and fill up /run.
 func grantRead(path string, uid uint32) error {
 	const version, owner, user, group, mask, others, readable = 2, 0x01, 0x02, 0x04, 0x10, 0x20, 4
 	acl, err := binary.Append([]byte{version, 0, 0, 0}, binary.LittleEndian, []struct {

@@ -1,15 +1,15 @@
 // Package supervise runs a command and reacts when the secret values that the command uses change.
 //
-// It reacts to a change only if the bytes of a value differ. It first waits for a random delay (the
-// splay), so that a thousand jobs do not react at once. Then it replaces the files and performs the
-// configured reaction: nothing, a signal, a reload command, or a restart (SIGTERM to the process
-// group, SIGKILL after the grace period, then a new start). If the command exits on its own,
-// supervision ends with its exit code; the command is not restarted.
+// When the bytes of a value change, Run first waits for a random delay (the splay), so that many
+// jobs do not react at once. It then replaces the secret files and performs the configured
+// reaction: nothing, a signal, a reload command, or a restart. A restart sends SIGTERM to the
+// process group, and SIGKILL after the grace period. If the command exits on its own, it is not
+// restarted, and Run returns its exit status.
 //
-// The old version of a secret counts as in use until everything that received it has the new value.
-// A value in a file has switched once the file is replaced and the signal is sent. A value in an
-// environment variable has switched once the command is restarted, or once a reload command has
-// exited with 0. A reload command gets the new values in its environment.
+// The old version of a secret counts as in use until the command has received all of the new
+// values. A value in a file counts as received once the file is replaced and the signal is sent. A
+// value in an environment variable counts as received once the command has restarted, or once a
+// reload command has exited with 0. A reload command gets the new values in its environment.
 package supervise
 
 import (
@@ -28,7 +28,7 @@ import (
 
 // Job delivers values to a command and its secret files.
 type Job interface {
-	// Command updates the files and returns the command for these values.
+	// Command updates the secret files and returns the command to run with the given values.
 	Command(*values.Set) (child.Command, error)
 	// Update replaces the files whose values have changed.
 	Update(*values.Set) error
@@ -222,9 +222,9 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the values that the running command uses once the new values in `set` are applied.
-// A variable takes its new value if the `live` function returns true for it, or if its bytes are
-// unchanged. Other variables keep their old values.
+// merged returns the values that the running command uses after an update. A variable takes its
+// value from the `set` argument if the `live` function returns true for the variable, or if the
+// bytes are unchanged. Other variables keep their old values.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
 	out := &values.Set{Offline: set.Offline}
 	for _, v := range set.Values {

@@ -17,6 +17,8 @@ type Cluster struct {
 	// Broker resolves hizo-connect:// references to the connection details of the local credential
 	// proxy. Set it before the first Fetch.
 	Broker func(context.Context, name.ConnectReference) (string, error)
+	// Injector fetches the values from the cluster. It defaults to the client's SecretService.
+	Injector inject.Injector
 
 	job     Job
 	cluster *client.Client
@@ -44,6 +46,7 @@ type Cluster struct {
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
+		c.Injector = cluster.Secrets()
 		c.leases = NewLeases(cluster, cluster.Leases(), job.Execution, note)
 	}
 	c.baseCtx, c.end = context.WithCancel(context.Background())
@@ -81,9 +84,9 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	c.have, c.leased = map[string]uint32{}, false
 	request, at := c.job.request()
 	got := &inject.Values{}
-	if len(request.References)+len(request.Encrypted) > 0 || request.Pipeline {
+	if c.job.Injects() {
 		var err error
-		if got, err = inject.Fetch(ctx, c.cluster.Secrets(), request); err != nil {
+		if got, err = inject.Fetch(ctx, c.Injector, request); err != nil {
 			return nil, err
 		}
 	}
@@ -180,8 +183,8 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	}
 }
 
-// compose adds a composed variable, whose value is built from several references. The `fields`
-// slice must begin with the values of the variable's secret references, in order.
+// compose adds a variable whose value is built from several references. The `fields` slice must
+// begin with the fetched values of the secret references, in the order of the references.
 func (c *Cluster) compose(
 	ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value,
 ) error {

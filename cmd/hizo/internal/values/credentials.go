@@ -26,9 +26,9 @@ var (
 	own      = []string{"HIZO_TOKEN", "HIZO_TOKEN_FILE", "HIZO_SECRET_ID", "HIZO_SECRET_ID_FILE"}
 )
 
-// Identity returns the value of an environment variable that holds a platform identity for logging
-// in. It panics if the variable is not among those that WithoutCredentials removes. The panic keeps
-// a developer from adding a credential variable that child commands would inherit.
+// Identity returns the value of an environment variable that provides a platform login credential.
+// It panics if the variable is not in the `platform` list. That list keeps child commands from
+// inheriting credentials (see WithoutCredentials).
 func Identity(variable string) string {
 	if !slices.Contains(platform, variable) {
 		panic(fmt.Sprintf("values: %s is not in the list of variables that commands do not inherit", variable))
@@ -68,8 +68,8 @@ func listed(names []string, name string) bool {
 // tokenText matches a Hizo token, secret ID or enrollment code (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
-// isForCluster reports whether value is a JWT issued for a Hizo cluster. It inspects the value
-// because the variable's name is no indication: GitLab lets the job choose any name.
+// isForCluster reports whether the string is a JWT issued for a Hizo cluster. Such JWTs must be
+// detected by content, because a GitLab job can store them in any variable.
 func isForCluster(value string) bool {
 	parts := strings.Split(value, ".")
 	if len(parts) != 3 {

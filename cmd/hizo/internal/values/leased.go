@@ -13,10 +13,10 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Leases holds the leases (temporary credentials) of this run, and keeps renewing one current lease
-// per lease role. If the current lease is lost or approaches its role's maximum TTL, the next Fetch
-// issues a new lease. Leases are revoked only by Close, because the command may still be using old
-// leases.
+// Leases holds the leases (temporary credentials) of this run. Each lease role has one current
+// lease, which is renewed in the background. If that lease is lost or nears its maximum TTL, the
+// next Fetch replaces it. Replaced leases are not revoked until Close, because the command may
+// still be using them.
 type Leases struct {
 	cluster   *client.Client
 	service   hizov1.LeaseServiceClient
@@ -33,8 +33,8 @@ type Leases struct {
 	all []*leases.Set
 }
 
-// NewLeases returns an empty Leases. It issues leases through the given service client, which must
-// use the connection of the given cluster client.
+// NewLeases returns an empty Leases. The `service` client issues the leases, and must share its
+// connection with the `cluster` client.
 func NewLeases(
 	cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any),
 ) *Leases {
@@ -91,8 +91,8 @@ func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	return l.held[role] == set
 }
 
-// keep renews a lease in the background. Shortly before the lease reaches its maximum TTL, keep
-// calls Drop, so that a new lease is issued.
+// keep renews a lease in the background. Shortly before the lease reaches its maximum TTL, it is
+// dropped so that a new lease is issued.
 func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	l.keeping.Go(func() {
 		set.Keep(l.baseCtx, func(role name.LeaseRole, why error) {

@@ -9,10 +9,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// holder is a lease service client that makes all RPCs for one lease with the token that obtained
-// the lease. The cluster lets a token manage its own leases even after the token has expired, so
-// the lease can be renewed even if the client cannot log in again. A holder is not safe for
-// concurrent use.
+// holder is the lease service client for a single lease. It keeps using the token that obtained the
+// lease. The cluster accepts that token for the lease even after the token has expired, so renewals
+// work without a new login. A holder is not safe for concurrent use.
 type holder struct {
 	hizov1.LeaseServiceClient
 	cluster *client.Client
@@ -20,8 +19,8 @@ type holder struct {
 	until   int64 // Unix time until which the original token can renew the lease; 0 if unknown
 }
 
-// held makes an RPC with the holder's token. If the holder has no token or the token was revoked,
-// it uses the client's current token.
+// held makes an RPC with h.token. If h.token is empty or was revoked, the RPC uses the current
+// token of h.cluster instead.
 func held[Request, Response any](
 	ctx context.Context, h *holder, req Request,
 	call func(context.Context, Request, ...grpc.CallOption) (*Response, error),

@@ -87,9 +87,8 @@ func (s *Set) Changed(old *Set) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Versions returns the version in use of each secret. If variables use several versions of one
-// secret, it returns the oldest. It omits values whose reference pins a version, because a rotation
-// does not wait for a job to stop using those.
+// Versions returns the version in use of each secret, or the oldest if several versions are in use.
+// It ignores references that pin a version.
 func (s *Set) Versions() map[string]uint32 {
 	out := map[string]uint32{}
 	for _, v := range s.WithParts() {
@@ -137,10 +136,10 @@ const (
 	retryMax   = 5 * time.Minute
 )
 
-// Follow sends the values on the returned channel whenever they may have changed, until ctx is
-// done. A slow receiver gets only the newest values. If the `due` argument is true, Follow fetches
-// immediately instead of waiting for a change. Failures are retried, and each distinct failure is
-// reported once through the `note` function.
+// Follow fetches the values whenever they may have changed and sends them on the returned channel,
+// until ctx is done. A slow receiver gets only the newest values. If `due` is true, the first fetch
+// happens immediately. Failed fetches are retried, and each distinct error is passed to the `note`
+// function once.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	news := make(chan *Set, 1)
 	go func() {

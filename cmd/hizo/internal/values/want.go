@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/encryptedvar"
@@ -19,8 +20,8 @@ type Want struct {
 	Lease     *name.LeaseReference
 	Encrypted string // encrypted variable, of the form hizo:v1:…
 
-	// These fields are omitempty because the agent's disk cache is tied to a hash of the Job's
-	// JSON. Adding empty fields to that JSON would invalidate existing caches.
+	// These fields are omitempty to keep the Job's JSON stable. A change in that JSON would
+	// invalidate the agent's disk cache.
 	Composed *name.Composition      `json:",omitempty"`
 	Connect  *name.ConnectReference `json:",omitempty"`
 }
@@ -81,10 +82,10 @@ func Resolved(variable string, value []byte) error {
 	return nil
 }
 
-// WarnOfReferences warns about secret references that a command would receive as literal text. It
-// checks the command's arguments, and the inherited variables that `set` does not override. Hizo
-// does not resolve references in those places, because an attacker may control them, for example
-// through the title of a pull request.
+// WarnOfReferences warns about secret references in a command's arguments and inherited environment
+// variables, which the command would receive as literal text. Hizo does not resolve references
+// there, because an attacker may control the text. Variables that the `set` argument overrides are
+// skipped.
 func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
@@ -113,9 +114,23 @@ type Job struct {
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request builds the request for all values. The second result maps each element of j.Wants to the
-// index of its value in the response. For a value that is composed of several references, that is
-// the index of the first part.
+// Injects reports whether the job requests any secrets, encrypted variables or pipeline variables.
+func (j Job) Injects() bool {
+	r, _ := j.request()
+	return len(r.References)+len(r.Encrypted) > 0 || r.Pipeline
+}
+
+// NeedsToken reports whether the job makes further RPCs after fetching its values, and so needs a
+// token. It does not consider the pipeline's variables, which only the cluster knows.
+func (j Job) NeedsToken() bool {
+	return j.Consumer || slices.ContainsFunc(j.Wants, func(w Want) bool {
+		return w.Lease != nil || w.Connect != nil ||
+			w.Composed != nil && slices.ContainsFunc(w.Composed.Parts, func(p name.Part) bool { return p.Lease != nil })
+	})
+}
+
+// request builds the request for all values. For each j.Wants[i], at[i] is the index of its value
+// in the response. For a value composed of several references, it is the index of the first part.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}

@@ -25,7 +25,7 @@ type stream struct {
 type watchEvent struct {
 	client.Change
 	pipeline bool     // whether the event comes from the watch on the pipeline rather than on secrets
-	secrets  []string // secrets that are covered by the watch that produced this event
+	secrets  []string // secrets that the event's watch covers
 	err      error
 }
 
@@ -151,9 +151,9 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 // Outdated implements Source.
 func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
 
-// Hold tells the cluster that this process uses the values that Fetch returned, so that rotations
-// wait for it. It returns the values that the command should start with. Those are the given
-// values, or newer values if a rotation happened since Fetch.
+// Hold tells the cluster that this process uses the fetched values, so that rotations wait for the
+// process. It returns the `set` argument, or newly fetched values if a secret has changed since
+// Fetch.
 func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
 		return set, err

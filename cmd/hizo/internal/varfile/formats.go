@@ -52,9 +52,9 @@ func (f *finder) lineAt(offset int) int {
 	return 1 + strings.Count(f.text[:min(offset, len(f.text))], "\n")
 }
 
-// jsonValue reads one JSON value. If the value is a string, jsonValue returns it as an entry, and
-// the caller adds it to the results. Only the caller can do that, because the variable's name may
-// be in another member of the enclosing object.
+// jsonValue reads one JSON value. If the value is a string, it returns an entry that the caller
+// must add to the results. Only the caller can see the enclosing object, which may hold the
+// variable's name.
 func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 	before := int(d.InputOffset())
 	token, err := d.Token()

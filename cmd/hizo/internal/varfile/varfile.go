@@ -92,8 +92,8 @@ func Find(format Format, text []byte) ([]Value, error) {
 	return f.found, nil
 }
 
-// Replace returns a copy of text in which the ciphertext of values[i] is replaced by texts[i]. The
-// values must be the result of Find for the same text.
+// Replace returns a copy of the file content `text`, with the ciphertext of each values[i] replaced
+// by texts[i]. The `values` slice must come from calling Find on the same content.
 func Replace(text []byte, values []Value, texts []string) []byte {
 	var out []byte
 	at := 0

@@ -1,5 +1,6 @@
-// Package vaultsource reads the secrets of a running Vault or OpenBao, and lists what cannot be
-// copied. It only reads. Errors never repeat a response's body, which may hold a value.
+// Package vaultsource reads the secrets of a running Vault or OpenBao server, and lists the items
+// that cannot be copied to Hizo. It never writes to the server. Errors never quote a response body,
+// which may contain a secret.
 package vaultsource
 
 import (
@@ -38,9 +39,9 @@ type Client struct {
 	token, namespace string
 }
 
-// FromEnvironment creates a client from the environment variables ADDR, TOKEN, NAMESPACE, CACERT,
-// CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME, with the prefix BAO_ or else VAULT_. If they provide
-// no token, it reads ~/.vault-token.
+// FromEnvironment creates a client from the environment variables BAO_ADDR, BAO_TOKEN,
+// BAO_NAMESPACE, BAO_CACERT, BAO_CLIENT_CERT, BAO_CLIENT_KEY and BAO_TLS_SERVER_NAME. Each falls
+// back to its VAULT_ equivalent. If no token is set, it is read from ~/.vault-token.
 func FromEnvironment() (*Client, error) {
 	env := func(key string) string { return cmp.Or(os.Getenv("BAO_"+key), os.Getenv("VAULT_"+key)) }
 	address, err := url.Parse(strings.TrimSuffix(env("ADDR"), "/"))

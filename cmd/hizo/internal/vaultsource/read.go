@@ -50,9 +50,10 @@ type reading struct {
 	Content
 }
 
-// Read returns the secrets at and below the given location, which has the form MOUNT[/PATH]. If the
-// location is empty, Read reads all mounts that the token can see. It then also lists in
-// Content.Omitted what cannot be copied: other secrets engines, policies and auth methods.
+// Read returns the secrets under a location of the form MOUNT[/PATH], including the secret at that
+// location. An empty location selects all mounts that the token can see. In that case,
+// Content.Omitted also lists the non-KV secrets engines, policies and auth methods, which cannot be
+// copied.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	r := &reading{Client: c}
 	mounts, err := c.mounts(ctx)
@@ -90,9 +91,8 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`",
 			below)
 	}
-	// Check that the token is still valid. Vault returns the same error for an expired token as for
-	// a missing permission. If the token expired during the import, the remaining secrets were
-	// skipped as denied, and the import must fail instead of looking complete.
+	// Check that the token did not expire during the import. Vault reports an expired token as
+	// "permission denied", so the remaining secrets would have been skipped without an error.
 	_, err = c.mounts(ctx)
 	return &r.Content, err
 }
@@ -109,8 +109,8 @@ func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[strin
 
 func (r *reading) omit(what, why string) { r.Omitted = append(r.Omitted, Omission{what, why}) }
 
-// tolerate adds an item to r.Omitted and returns nil if err means that the item is denied or
-// missing. It returns other errors unchanged.
+// tolerate handles errDenied and errMissing by adding the item to r.Omitted and returning nil. It
+// returns other errors unchanged.
 func (r *reading) tolerate(what string, err error) error {
 	if errors.Is(err, errDenied) || errors.Is(err, errMissing) {
 		r.omit(what, err.Error())
@@ -191,9 +191,8 @@ var logins = map[string]struct{ folder, next string }{
 	"jwt":  {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
 }
 
-// access adds Vault's policies, roles and users to r.Omitted. They are not copied, because Vault's
-// "read" capability could map to either of two Hizo permissions, "reveal" and "inject". The user
-// has to decide which.
+// The access method adds Vault's policies, roles and users to r.Omitted. They are not copied,
+// because Vault's "read" capability could mean either "reveal" or "inject" permission in Hizo.
 func (r *reading) access(ctx context.Context, methods map[string]mount) error {
 	policies, err := r.list(ctx, "sys/policies/acl")
 	if err := r.tolerate("list of policies", err); err != nil {

@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 )
 
-// Audit restricts where this node may send the audit log. Whichever node is the leader sends the
-// log to its destinations (sinks), so all nodes need the same settings.
+// Audit restricts the destinations (sinks) to which this node may send the audit log. All nodes
+// need the same settings, because any node can become the leader, which sends the log.
 type Audit struct {
-	// SinkAllow lists networks that audit sinks may connect to, as exceptions to the default block
-	// list. Rotation.WebhookAllow describes that list.
+	// SinkAllow lists networks that audit sinks may connect to although they are blocked by
+	// default. See Rotation.WebhookAllow for the blocked networks.
 	SinkAllow []string `yaml:"sink_allow"`
 	// SinkDirectories are the directories below which sinks may write files. If the list is empty,
 	// file sinks are disabled.

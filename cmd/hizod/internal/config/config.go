@@ -18,6 +18,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/internal/timespan"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // maxFileSize is the maximum size of a configuration file, in bytes. Typical files are under 4 KiB.
@@ -50,8 +51,8 @@ type Config struct {
 	VaultAPI *VaultAPI `yaml:"vault_api"` // nil disables the Vault-compatible API
 	Web      *Web      `yaml:"web"`       // nil disables the web UI
 
-	// Development permanently marks the node's data as belonging to a development cluster. Once the
-	// data is marked, `hizod server` starts only if this flag is set. `hizod dev` sets it.
+	// Development permanently marks the node's data as belonging to a development cluster. `hizod
+	// server` rejects marked data unless Development is set. `hizod dev` sets this field.
 	Development bool `yaml:"development"`
 	// MemoryLock keeps the process out of swap (mlockall). It requires CAP_IPC_LOCK or a raised
 	// RLIMIT_MEMLOCK.
@@ -77,18 +78,34 @@ type Clients struct {
 	// Splice makes a follower forward client connections to the leader, without decrypting them. It
 	// is for clients that can reach only one node.
 	Splice bool `yaml:"splice"`
-	// Names are the DNS names and IP addresses that HTTP clients use to reach any node. The TLS
-	// certificates of all nodes contain the current leader's list, so configure the same list on
-	// every node.
-	Names []string `yaml:"names"`
+	// Names are the DNS names and IP addresses that HTTP clients use to reach the nodes. The leader
+	// puts its own list into every node's TLS certificate, so all nodes need the same list.
+	Names  []string `yaml:"names"`
+	Logins Logins   `yaml:"logins"`
+}
+
+// Logins sets a rate limit on successful logins and job starts for each user or workload. The limit
+// keeps a single credential from filling the audit log. Zero values select the defaults.
+type Logins struct {
+	PerSecond uint32 `yaml:"per_second"` // sustained rate; default: 100
+	Burst     uint32 `yaml:"burst"`      // number of logins allowed in a burst; default: 20,000
+}
+
+// Rate returns the limit as a token bucket.
+func (l Logins) Rate() limit.Rate {
+	rate := limit.Rate{Burst: int(l.Burst)}
+	if l.PerSecond != 0 {
+		rate.Every = max(1, time.Second/time.Duration(l.PerSecond))
+	}
+	return rate
 }
 
 // Gossip configures the gossip (memberlist) port, which uses TCP and UDP.
 type Gossip struct {
 	Listen string   `yaml:"listen"` // empty disables gossip
 	CIDRs  []string `yaml:"allowed_cidrs"`
-	// Seeds are additional gossip addresses to contact. Known members need not be listed: the node
-	// contacts each of them on the member's peer port number plus one.
+	// Seeds are additional gossip addresses to contact. A known member is contacted automatically,
+	// at its peer port number plus one.
 	Seeds []string `yaml:"seeds"`
 }
 
@@ -140,13 +157,13 @@ type Raft struct {
 }
 
 // Rotation restricts which programs and networks this node may use when it rotates secrets.
-// Whichever node is the leader runs the rotations, so all nodes need the same settings.
+// Rotations run on the leader, so all nodes need the same settings.
 type Rotation struct {
 	// Commands are the programs that rotations may run, keyed by the names that `hizo rotation set`
 	// uses.
 	Commands map[string]Command `yaml:"commands"`
-	// WebhookAllow lists networks that webhooks may connect to, as exceptions to the default block
-	// list. That list covers loopback and link-local addresses, cloud metadata services and the
+	// WebhookAllow lists networks that webhooks may connect to although they are blocked by
+	// default. The blocked addresses are loopback, link-local, cloud metadata services and the
 	// cluster's own nodes.
 	WebhookAllow []string `yaml:"webhook_allow"`
 }
@@ -163,10 +180,10 @@ type Command struct {
 
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
-	// ReserveMiB is the free space, in MiB, below which the node gives up leadership and rejects
-	// writes. It is capped at 5% of the file system. A placeholder (ballast) file occupies half of
-	// the reserve, and is deleted to free that space when the disk fills up. 0 disables the
-	// reserve. The default is 256, or 32 in development.
+	// ReserveMiB is the minimum free disk space, in MiB. With less free space, the node gives up
+	// leadership and rejects writes. The default is 256 (32 in development), the maximum is 5% of
+	// the file system, and 0 disables the reserve. A placeholder file occupies half of the reserve,
+	// and is deleted to free space when the disk fills up.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 

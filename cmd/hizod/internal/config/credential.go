@@ -5,13 +5,12 @@ import (
 	"strings"
 )
 
-// credentialsVariable is the environment variable that points to the directory in which systemd
-// provides secret files to this process (systemd.exec(5), "Credentials").
+// credentialsVariable is the environment variable that names the directory where systemd puts this
+// process's secret files. See "Credentials" in systemd.exec(5).
 const credentialsVariable = "CREDENTIALS_DIRECTORY"
 
-// resolveCredential expands $CREDENTIALS_DIRECTORY/NAME in a path. The directory differs between
-// the systemd service and other commands that use the same configuration, so it cannot be
-// hard-coded. No other variable is expanded.
+// resolveCredential expands a leading $CREDENTIALS_DIRECTORY in a path. No other variable is
+// expanded.
 func resolveCredential(path *string) {
 	if name, ok := strings.CutPrefix(*path, "$"+credentialsVariable+"/"); ok {
 		if dir := os.Getenv(credentialsVariable); dir != "" {

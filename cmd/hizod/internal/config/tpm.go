@@ -22,8 +22,8 @@ type TPM struct {
 	Boot              *Boot  `yaml:"boot"`
 }
 
-// Boot restricts the node's keys to approved boot states. A boot state is a set of PCR values, and
-// is approved by a signature with the key in ApproverFile.
+// Boot makes the node's keys usable only in approved boot states. A boot state is a set of TPM PCR
+// values. It is approved if it has a signature that the key in ApproverFile verifies.
 type Boot struct {
 	PCRs          []uint `yaml:"pcrs"`
 	ApproverFile  string `yaml:"approver_file"`  // PEM file with the P-256 public key that verifies approvals
@@ -73,9 +73,9 @@ func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	return nil
 }
 
-// CheckTPMPrepared returns an error if the node's TPM keys have not been generated yet. Outside
-// development, the server must not generate them at startup. If generation kept failing, the
-// attempts after each automatic restart would wear out the TPM's flash memory.
+// CheckTPMPrepared returns an error if the node's TPM keys have not been generated yet. Only
+// development nodes generate the keys at startup, because doing so in a restart loop could wear out
+// the TPM's flash memory.
 func (c *Config) CheckTPMPrepared() error {
 	if c.Seal.Type != "tpm" || c.Development {
 		return nil
@@ -88,7 +88,8 @@ func (c *Config) CheckTPMPrepared() error {
 }
 
 // CheckTPMOfMember returns an error if this node is a cluster member but its TPM state file is
-// missing. This keeps commands from generating new keys, which could not decrypt the member's data.
+// missing. Without the check, a command would generate new keys that cannot decrypt the node's
+// existing data.
 func (c *Config) CheckTPMOfMember() error {
 	if c.Seal.Type != "tpm" || !cluster.BoundToSeal(c.DataDir) {
 		return nil

@@ -145,8 +145,8 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if c.client, err = c.dir.client(); err != nil {
 		return err
 	}
-	// Wait until the node is reachable again. It gets its certificate from the new cluster CA only
-	// after it has responded to Init.
+	// Wait until the node is reachable again. The node gets its TLS certificate from the new
+	// cluster CA only after the Init RPC has returned.
 	if err := c.awaitUnsealed(ctx, first); err != nil {
 		return err
 	}
@@ -226,8 +226,7 @@ func (c *localCluster) join(ctx context.Context) error {
 }
 
 // awaitMembers waits until every node is unsealed, is a Raft voter, and holds a key share for
-// automatic unsealing. A cluster with fewer than three voters distributes such shares only in
-// development mode.
+// automatic unsealing.
 func (c *localCluster) awaitMembers(ctx context.Context) error {
 	for _, n := range c.nodes {
 		err := n.waitFor(ctx, "it is a voter with a share", func() (bool, error) {

@@ -22,10 +22,9 @@ import (
 
 // Cmd is the command `hizod dev`. It runs a development cluster on this machine.
 //
-// Each node is a `hizod server` process with its own data, keys and ports. One directory holds the
-// unseal shares, the key holders' keys and the first user's password, which would be stored
-// separately in production. That is insecure, so the cluster is permanently marked as a development
-// cluster.
+// Each node is a `hizod server` process with its own data, keys and ports. The unseal shares, the
+// key holders' keys and the first user's password are all stored in one directory. That is
+// insecure, so the cluster is permanently marked as a development cluster.
 //
 // The nodes never outlive this process: the kernel kills them when its main thread exits
 // (Pdeathsig).

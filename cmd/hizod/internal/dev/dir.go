@@ -107,8 +107,8 @@ func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 	if err := d.readPlan(); err != nil {
 		return nil, err
 	}
-	// Remove any env files that a killed `hizod dev` left behind. Scripts take their existence to
-	// mean that the cluster is ready.
+	// Remove any env files that a killed `hizod dev` left behind. Scripts assume that the cluster
+	// is ready when these files exist.
 	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
 		return nil, err
 	}
@@ -247,9 +247,8 @@ func newPlan(count int, kind string) (clusterPlan, error) {
 	return plan, nil
 }
 
-// FreePorts returns n consecutive free loopback ports. They are below Linux's ephemeral port range,
-// which starts at 32768, so outgoing connections will not occupy them when the cluster is started
-// again.
+// FreePorts returns n consecutive free loopback ports. The ports are below Linux's ephemeral range
+// (32768 and up), so outgoing connections cannot take them while the cluster is stopped.
 func FreePorts(n int) ([]int, error) {
 	for range 200 {
 		base := 10000 + rand.IntN(32000-10000-n)
@@ -281,8 +280,8 @@ func portFree(port int) bool {
 	return true
 }
 
-// shownPath returns how to show the path root in messages: relative to the working directory if
-// that is shorter, and otherwise unchanged.
+// shownPath formats a path for messages. A path inside the working directory is shown as a relative
+// path if that is shorter.
 func shownPath(root string) string {
 	cwd, err := os.Getwd()
 	if err != nil {

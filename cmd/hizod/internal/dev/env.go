@@ -31,8 +31,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 		{"HIZO_TOKEN_FILE", c.dir.path("admin.token")},
 		{"HIZO_TRUST", c.dir.path("trust")},
 	}
-	// The PowerShell script uses paths relative to its own location, because a Windows client that
-	// shares this directory sees it under a different path.
+	// The PowerShell script uses paths relative to its own location, because a Windows client may
+	// mount this directory at a different path.
 	script := fmt.Appendf(nil, "$env:%s = \"%s\"\n", vars[0][0], vars[0][1])
 	for _, v := range vars[1:] {
 		script = fmt.Appendf(script, "$env:%s = \"$PSScriptRoot/%s\"\n", v[0], filepath.Base(v[1]))
@@ -40,8 +40,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
 		return nil, err
 	}
-	// The VAULT_ variables go in a separate file, so that they do not override the settings of a
-	// user who is importing from a real Vault server.
+	// The VAULT_ variables go in a separate file. Otherwise, sourcing the env file would override
+	// the user's settings for a real Vault server.
 	vault := fmt.Appendf(nil,
 		"export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
 		c.nodes[0].Vault, shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
@@ -91,17 +91,16 @@ func shellWord(s string) string {
 	return s
 }
 
-// runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command
-// runs in its own process group, which is killed when runCommand returns. If there is a terminal,
-// the command runs in its foreground.
+// runCommand runs a shell command, in the foreground if there is a terminal. A nonzero exit code is
+// returned as an error. The command gets its own process group, which is killed when runCommand
+// returns.
 func runCommand(ctx context.Context, command string, env []string) error {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.Env = env
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	// If this process is in the foreground of a terminal, move the command to the foreground, so
-	// that it can read from the terminal and receives Ctrl-C. This process takes the terminal back
-	// afterwards.
+	// that the command can read from the terminal and receive Ctrl-C.
 	stdin := int(os.Stdin.Fd())
 	if group, err := unix.IoctlGetInt(stdin, unix.TIOCGPGRP); err == nil && group == unix.Getpgrp() {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin

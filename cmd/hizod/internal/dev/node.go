@@ -31,8 +31,8 @@ type process struct {
 	done chan struct{} // closed when the process has exited and its PID file is removed
 }
 
-// start starts the node in its own process group, so that Ctrl-C reaches only `hizod dev`, which
-// then stops the nodes.
+// start starts the node in its own process group, so that Ctrl-C does not reach the node directly.
+// `hizod dev` handles Ctrl-C and stops the nodes.
 func (n *process) start() error {
 	log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

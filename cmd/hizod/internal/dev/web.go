@@ -41,8 +41,8 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 			return
 		}
 	}
-	// Listen on both loopback addresses, because browsers try both for localhost. Another program
-	// listening on either address could steal the code in the login link.
+	// Listen on both loopback addresses, because browsers may use either for localhost. Otherwise
+	// another program could listen on the unused address and steal the one-time login code.
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p.WebPort)))
 		if host == "::1" && err != nil && !errors.Is(err, syscall.EADDRINUSE) {

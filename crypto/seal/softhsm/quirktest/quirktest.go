@@ -1,6 +1,6 @@
-// Package quirktest builds a PKCS#11 module for tests, which forwards calls to SoftHSM2 and can
-// imitate the quirks of other HSMs. The quirks are listed in testdata/quirks.c, and can be turned
-// on and off while a process uses the module.
+// Package quirktest builds a PKCS#11 test module that forwards calls to SoftHSM2 and can imitate
+// the quirks of other HSMs. testdata/quirks.c lists the quirks. They can be switched on and off
+// while the module is in use.
 package quirktest
 
 import (

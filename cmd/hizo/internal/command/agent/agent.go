@@ -62,13 +62,12 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	cl, err := c.Connect(s)
+	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
+	source, err := c.NewSource(s, job, true)
 	if err != nil {
 		return err
 	}
-	log := slog.New(slog.NewTextHandler(s.Stderr, nil))
-	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
-	source := values.NewCluster(job, cl, s.Note)
+	cl, log := source.Client(), slog.New(slog.NewTextHandler(s.Stderr, nil))
 	defer launch.CloseSource(s, source)
 	warn := func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) }
 	b, closeBroker := c.NewBroker(s, cl, cfg.Execution, "", warn)
@@ -97,8 +96,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// exposed checks whether a local user that the configuration allows could obtain the agent's login
-// credential. If so, it returns an error that describes how.
+// exposed returns an error if any local user allowed by the configuration could obtain the agent's
+// login credential. The error explains how.
 func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
 	uids, shared := cfg.Untrusted()
 	if shared != nil {

@@ -36,12 +36,17 @@ func (c *proveCmd) Run(s *cli.Session, cl *client.Client) error {
 		signed = fmt.Sprintf("%d signatures, a majority of the members verified", len(note.Signatures))
 	}
 	leaf := audit.LeafHash(p.GetLeaf())
-	return s.Show(p, cli.Table{Rows: [][]string{
+	t := cli.Table{Rows: [][]string{
 		{"record", fmt.Sprint(c.Sequence)},
 		{"leaf hash", hex.EncodeToString(leaf[:])},
 		{"proof", fmt.Sprintf("%d hashes, verified against a tree of %d records", len(p.GetPath()), note.Size)},
 		{"checkpoint", audit.TimeText(note.Time) + ", " + signed},
-	}})
+	}}
+	record, _ := audit.ParseLeaf(p.GetLeaf()) // checkProof has parsed it
+	for i, part := range record.Parts {
+		t.Add(fmt.Sprint("part ", i+1), part.Action+" "+cli.WithVersion(part.Resource, part.Version))
+	}
+	return s.Show(p, t)
 }
 
 // checkProof verifies that p is an inclusion proof for the record with the given sequence number,

@@ -1,6 +1,8 @@
 package audit
 
 import (
+	"cmp"
+	"fmt"
 	"strings"
 	"time"
 
@@ -47,8 +49,9 @@ func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// searchAudit fetches audit records page by page, up to `limit` records, or all records if `limit`
-// is 0. If the `keep` function is not nil, only the records that it accepts are returned.
+// searchAudit fetches up to `limit` audit records, page by page. A limit of 0 means all records.
+// The optional `keep` function filters the records. Records that share a sequence number are always
+// returned together, so the result can exceed the limit.
 func searchAudit(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool,
 ) (*hizov1.SearchResponse, error) {
@@ -66,28 +69,27 @@ func searchAudit(
 			if keep != nil && !keep(r) {
 				continue
 			}
-			if limit > 0 && len(found.Records) == limit {
+			if n := len(found.Records); limit > 0 && n >= limit && found.Records[n-1].Sequence != r.Sequence {
 				found.NextBefore = r.GetSequence() + 1
 				return found, nil
 			}
 			found.Records = append(found.Records, r)
 		}
 		found.NextBefore = page.GetNextBefore()
-		if found.NextBefore == 0 || limit > 0 && len(found.Records) == limit {
+		if found.NextBefore == 0 || limit > 0 && len(found.Records) >= limit {
 			return found, nil
 		}
 		query.Before, query.Continuation = page.GetNextBefore(), page.GetContinuation()
 	}
 }
 
-// maxTokenLifetime is the maximum lifetime that the server allows for a token. The login that
-// issued a request's token therefore happened at most this long before the request.
+// maxTokenLifetime is the longest token lifetime that the server allows. It bounds how long before
+// a request the matching login can have happened.
 const maxTokenLifetime = 24 * time.Hour
 
-// searchByClaim finds the audit records of requests by callers who logged in with a given identity
-// claim. To keep the audit log small, claims are stored only in login records. So the search has
-// two steps: find the matching logins, and then find the requests that used the tokens from those
-// logins.
+// searchByClaim finds the audit records of callers who logged in with a given identity claim. Only
+// login records contain claims. So it first finds the matching logins, and then the requests made
+// with the tokens from those logins.
 func (c *searchCmd) searchByClaim(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest,
 ) (*hizov1.SearchResponse, error) {
@@ -106,19 +108,25 @@ func (c *searchCmd) searchByClaim(
 	}
 	tokens, principals, first := map[string]bool{}, map[string]bool{}, logins.Records[0].GetTimeUnixMs()
 	for _, r := range logins.Records {
-		tokens[r.GetClaims()["token"]], principals[r.GetPrincipal()], first = true, true, min(first, r.GetTimeUnixMs())
+		tokens[loginKey(r)], principals[r.GetPrincipal()], first = true, true, min(first, r.GetTimeUnixMs())
 	}
 	if len(principals) == 1 {
 		query.Principal = logins.Records[0].GetPrincipal()
 	}
 	query.SinceUnixMs = max(query.SinceUnixMs, first)
 	found, err := searchAudit(s, cl, query, c.Limit, func(r *hizov1.AuditRecord) bool {
-		return principals[r.GetPrincipal()] && tokens[r.GetClaims()["token"]]
+		return principals[r.GetPrincipal()] && tokens[loginKey(r)]
 	})
 	if err == nil {
 		found.Gap = logins.Gap
 	}
 	return found, err
+}
+
+// loginKey identifies the login that an audit record belongs to. It returns the ID of the login's
+// token. If the login issued no token, it uses the record's sequence number instead.
+func loginKey(r *hizov1.AuditRecord) string {
+	return cmp.Or(r.GetClaims()["token"], fmt.Sprint("record ", r.GetSequence()))
 }
 
 // noteIncomplete tells the user why a search result may be incomplete.

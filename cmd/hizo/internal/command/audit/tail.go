@@ -21,8 +21,20 @@ type tailCmd struct {
 func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 	request := &hizov1.TailRequest{From: c.From, Last: c.Last, Follow: c.Follow}
 	out := cli.Stream{Session: s, Head: RecordHead, Format: "%-8s  %-24s  %-20s  %-16s  %-24s  %-8s  %-10s  %-21s  %s"}
+	// One audit record can arrive as several rows with the same sequence number, and the stream can
+	// break between them. Count the rows, so that none is printed twice after reconnecting.
+	var last uint64
+	// rows of the record numbered `last`: printed in total, and received on the current stream
+	var shown, received int
 	for {
 		next, err := tail(s.Ctx, cl, request, func(r *hizov1.AuditRecord) error {
+			if r.GetSequence() != last {
+				last, shown, received = r.GetSequence(), 0, 0
+			}
+			if received++; received <= shown {
+				return nil
+			}
+			shown++
 			return out.Print(func() ([]byte, error) { return cli.MessageJSON(r) }, RecordRow(r))
 		})
 		switch {
@@ -31,9 +43,10 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 		case !c.Follow || next == 0 || !isConnectionError(err):
 			return err
 		}
-		// The stream broke after it delivered some records, for example during a leader failover.
-		// Resume after the last record shown.
-		request = &hizov1.TailRequest{From: next, Follow: true}
+		// The stream broke, for example in a failover. Resume at the last record shown, because it
+		// may have more rows. From=0 would select the newest records, so use at least 1. That can
+		// skip only record 0, whose single row was already shown.
+		request, received = &hizov1.TailRequest{From: max(last, 1), Follow: true}, 0
 	}
 }
 

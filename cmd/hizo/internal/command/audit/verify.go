@@ -102,9 +102,9 @@ func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	return nil
 }
 
-// initialState returns the point in the audit log at which verification starts. That is the state
-// that the last verification saved, if any. Otherwise it is the log's first (genesis) record, which
-// the trust file identifies.
+// initialState returns the point in the audit log at which verification starts. If an earlier
+// verification saved its state, verification resumes there. Otherwise it starts at the log's first
+// record, which the trust file identifies.
 func (c *verifyCmd) initialState() (audit.State, error) {
 	if c.State != "" {
 		state, err := readState(c.State)
@@ -116,8 +116,8 @@ func (c *verifyCmd) initialState() (audit.State, error) {
 			if trust.Cluster != state.Cluster || trust.Genesis != state.Genesis {
 				return state, fmt.Errorf("%s and %s are of different clusters", c.Trust, c.State)
 			}
-			// Take the list of restores from the trust file, because a backup may have been
-			// restored since the state was saved.
+			// Use the trust file's list of backup restores, which may be newer than the list in the
+			// saved state.
 			state.Restores = trust.Restores
 		}
 		if err == nil || !errors.Is(err, os.ErrNotExist) {

@@ -57,8 +57,9 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 	return nil
 }
 
-// applyRemedies invalidates the received secret values by running the action in each value's Remedy
-// field, such as a rotation. It runs each distinct action once, and continues after a failure.
+// applyRemedies invalidates secret values that an identity has received. Each value's Remedy field
+// names the action to take, such as a rotation. Duplicate actions run only once, and a failure does
+// not stop the remaining actions.
 func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
 	done, code := map[[3]string]bool{}, 0
 	for _, v := range values {

@@ -88,7 +88,7 @@ func parseMatch(text string) ([]*hizov1.Claim, error) {
 	}
 }
 
-// claimName reports whether s can be the name of a claim without quotes.
+// claimName reports whether s is valid as an unquoted claim name.
 func claimName(s string) bool {
 	return s != "" && !strings.ContainsFunc(s, func(r rune) bool {
 		return r <= ' ' || strings.ContainsRune(`"'!<>=&|()`, r)

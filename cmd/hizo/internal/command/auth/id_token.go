@@ -59,8 +59,8 @@ type idTokenPublishCmd struct {
 	Dir string `arg:"" type:"path" help:"The directory that the web server serves at the URL."`
 }
 
-// Run writes the JWKS and the OIDC discovery document. Only after both files are written does it
-// tell the cluster that the keys are published.
+// Run writes the JWKS and the OIDC discovery document. After both files are written, it tells the
+// cluster that the keys are published.
 func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 	req, written := &hizov1.PublishIDKeysRequest{}, ""
 	for {

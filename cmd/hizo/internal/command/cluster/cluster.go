@@ -132,10 +132,9 @@ func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showMember(s, resp, err)
 }
 
-// key returns the fingerprint of the key to approve. Without --fingerprint, it looks up the node's
-// current key and prints the fingerprint, so that the user can compare it with the output of `hizod
-// identity`. Approving by fingerprint ensures that a different node cannot get the approval by
-// taking the name in the meantime.
+// key returns the fingerprint of the node key to approve. Without --fingerprint, it looks up and
+// prints the node's current fingerprint, for the user to compare with `hizod identity`. Approval is
+// by fingerprint and not by name, because another node could take over the name.
 func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 	if c.Fingerprint != "" {
 		return c.Fingerprint, nil

@@ -38,7 +38,7 @@ func (c *initCmd) Run(s *cli.Session) error {
 			len(keyHolders), len(keyHolders))
 	}
 	// Check the output directory before initializing the cluster. The cluster returns the unseal
-	// shares only once, so they would be lost if they could not be written.
+	// shares only once, so a failed write would lose them.
 	if c.Out != "" {
 		if err := c.prepare(len(keyHolders)); err != nil {
 			return err

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// Bounds of an access key's lifetime. The minimum exceeds 15 minutes, because boto3 refreshes a key
-// before every request once less than that remains. The maximum is the cluster's limit.
+// Bounds of an access key's lifetime. The minimum must exceed 15 minutes, because boto3 refreshes a
+// key with less time left before every request. The maximum is the cluster's limit.
 const (
 	minKeyLifetime = 16 * time.Minute
 	maxKeyLifetime = time.Hour
@@ -42,12 +42,12 @@ func (c *s3CredentialsCmd) Run(s *cli.Session) error {
 	}
 	launch.HardenProcess()
 	login := joblogin.Job{Federated: c.Federated}
-	cl, err := login.Connect(s)
+	_, injector, err := login.Start(s, false)
 	if err != nil {
 		return err
 	}
 	where := name.Resource{Vault: c.Secret.Vault, Path: c.Secret.Path}
-	got, err := inject.Fetch(s.Ctx, cl.Secrets(), inject.Request{
+	got, err := inject.Fetch(s.Ctx, injector, inject.Request{
 		Execution: c.Execution, Lifetime: c.Lifetime,
 		References: []name.Reference{
 			{Resource: where, Field: "access_key_id"}, {Resource: where, Field: "secret_access_key"},

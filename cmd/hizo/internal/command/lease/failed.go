@@ -25,8 +25,8 @@ func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// failedLeases holds the flags that select failed leases: those whose database users could not be
-// dropped.
+// failedLeases holds the arguments that select failed leases. A lease is failed if its database
+// user could not be dropped.
 type failedLeases struct {
 	ID  []string `arg:"" optional:"" name:"id" help:"IDs of the leases."`
 	All bool     `help:"All users that could not be dropped."`
@@ -55,8 +55,8 @@ func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// each repeats a request until all selected leases are processed, because the cluster handles only
-// a limited number of leases per request.
+// each calls the `ask` function repeatedly until all selected leases are processed. The cluster
+// handles only a limited number of leases per request.
 func (c *failedLeases) each(
 	s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error),
 ) error {

@@ -19,7 +19,8 @@ type LogoutCmd struct {
 }
 
 func (c *LogoutCmd) Run(s *cli.Session) error {
-	// a job that uses a workload token has no saved login, so log in before revoking its leases
+	// A job that uses a workload token has no saved login, so log in first to revoke the job's
+	// leases.
 	if job := (joblogin.Job{}); c.Leases && job.FromEnvironment(s) {
 		cl, err := job.Connect(s)
 		if err != nil {
@@ -56,8 +57,8 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 	return s.ShowNote(revoked, "logged out; revoked tokens: %d", revoked.GetRevoked())
 }
 
-// revoke revokes the token. The client is created here instead of being passed to Run, so that
-// --force works even if no cluster is configured.
+// revoke revokes the token. It creates the client itself, so that `hizo logout --force` works even
+// if no cluster is configured.
 func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
 	cl, err := s.Connect()
 	if err != nil {

@@ -39,7 +39,8 @@ func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, e
 	}
 }
 
-// linkCode prompts for the one-time link that --bind needs, and returns the code in the link.
+// linkCode reads the one-time link that --bind requires, and returns the code that the link
+// contains.
 func (c *Cmd) linkCode(s *cli.Session) (string, error) {
 	if !c.Bind {
 		return "", nil

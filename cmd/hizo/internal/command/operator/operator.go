@@ -101,9 +101,9 @@ type confirmCmd struct {
 	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
 }
 
-// Run proves to the cluster that a key holder can decrypt their new unseal share. It finds the
-// share that the holder's age identity decrypts, and sends a confirmation code derived from that
-// share. The share itself is not sent.
+// Run proves to the cluster that a key holder can decrypt their new unseal share. It tries the
+// holder's private key (an age identity) on each share, and sends a confirmation code derived from
+// the share that decrypts. The share itself is not sent.
 func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Keys().KeyHolderShares(s.Ctx, &hizov1.KeyHolderSharesRequest{})
 	if err != nil {

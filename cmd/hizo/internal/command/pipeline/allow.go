@@ -26,8 +26,8 @@ func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showPipeline(s, p, err)
 }
 
-// noteAllFields warns that a wildcard reference, which selects all fields of a secret, also gives
-// the pipeline any fields that are added later.
+// noteAllFields warns about references that select all fields of a secret, because the pipeline
+// will also get fields that are added later.
 func noteAllFields(s *cli.Session, variables []*hizov1.PipelineVariable) {
 	for _, v := range variables {
 		if ref, _ := name.ParseGrant(v.GetReference()); ref.Field == name.AllFields && ref.Version == 0 {

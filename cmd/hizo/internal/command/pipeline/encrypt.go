@@ -30,8 +30,8 @@ type encryptResult struct {
 	Encrypted   string `json:"encrypted"`
 }
 
-// Run encrypts a value offline. It needs the pipeline's key file and the certificate of the
-// cluster's CA, which signed that key.
+// Run encrypts a value offline. It needs the pipeline's key file, and the cluster's CA certificate
+// to verify that key.
 func (c *encryptCmd) Run(s *cli.Session) error {
 	p := c.Pipeline.PipelineName
 	if _, err := name.Variable(c.Name); err != nil {

@@ -37,9 +37,9 @@ type configFile struct {
 	values []varfile.Value
 }
 
-// Run sends the files' encrypted variables to the cluster, which re-encrypts each with the newest
-// key of its pipeline. No file is changed until the cluster has responded for all variables in all
-// files. Nothing is decrypted on this machine.
+// Run has the cluster re-encrypt the encrypted variables in the given files with each pipeline's
+// newest key. The files are changed only after the cluster has responded for every variable.
+// Nothing is decrypted on this machine.
 func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	files, err := c.read()
 	if err != nil {
@@ -111,8 +111,8 @@ const (
 )
 
 // reencryptAll asks the cluster to re-encrypt the values, and returns the response for each value.
-// Each request holds only values that share an encryption key, because the cluster uses that key to
-// identify the request's pipeline.
+// Each request holds values with the same encryption key, because the cluster looks up the pipeline
+// by that key.
 func reencryptAll(
 	s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile,
 ) (map[reencryptKey]*hizov1.ReencryptResponse_Item, error) {

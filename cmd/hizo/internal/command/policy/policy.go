@@ -25,7 +25,8 @@ type putCmd struct {
 	File string `arg:"" name:"@file" help:"File with the policy's text, as FILE or @FILE; - for standard input."`
 }
 
-// policyText reads FILE, @FILE, or standard input for "-".
+// policyText reads a policy from the named file, or from standard input if the name is "-". A
+// leading "@" in the name is ignored.
 func policyText(s *cli.Session, file string) (string, error) {
 	var text []byte
 	var err error

@@ -35,8 +35,8 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
 	defer stop()
 	before, err, _ := next()
-	// If permission was denied, continue anyway. Start then fails too, and the cluster records the
-	// denied rotation in the audit log.
+	// Continue even if permission was denied. rotations.Start below is then denied too, which
+	// records the attempted rotation in the audit log.
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return err
 	}

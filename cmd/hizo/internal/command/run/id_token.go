@@ -38,8 +38,8 @@ func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
 	return out, nil
 }
 
-// keepIDTokens writes the job's ID tokens to dir and renews them until the returned function is
-// called. The caller must call that function even after an error.
+// keepIDTokens writes the job's ID tokens to dir and renews them until `stop` is called. The caller
+// must call `stop` even if an error is returned.
 func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ error) {
 	// keep renewing after a signal, because the job may need tokens while it shuts down
 	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx))

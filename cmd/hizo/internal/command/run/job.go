@@ -147,8 +147,8 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 	return values.Resolved(name, value)
 }
 
-// maskSet collects the secret values to hide in the command's output. It keeps earlier values as
-// well as the current values, because the command may still print them.
+// maskSet collects the secret values to hide in the command's output. It also keeps values that
+// have been replaced, because the command may still print them.
 type maskSet struct {
 	note   func(format string, args ...any)
 	values [][]byte
@@ -169,7 +169,8 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 		grown = true
 	}
 	if grown {
-		// Build new patterns: the old ones may still be masking the previous command's output.
+		// Build a new mask.Patterns instead of modifying the old one, which may still be masking
+		// the previous command's output.
 		m.made = mask.New(m.values...)
 	}
 	return m.made

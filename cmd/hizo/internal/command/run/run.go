@@ -89,8 +89,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	var status child.Status
-	// Raise can terminate this process with the signal that killed the child. It is deferred first,
-	// so that it runs after all other cleanup.
+	// Defer status.Raise first, so that it runs after all other cleanup. It may terminate this
+	// process with the signal that killed the child.
 	defer func() { status.Raise() }()
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
@@ -123,8 +123,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return &cli.ExitError{Code: status.ExitCode()}
 }
 
-// supervise runs the command as a child process instead of replacing this process. That is
-// necessary to mask the command's output, to remove its secret files, and for --hold and --watch.
+// supervise runs the command as a child process instead of replacing this process. A parent process
+// is needed to mask the output, to remove the secret files, and to support --hold and --watch.
 func (c *Cmd) supervise(
 	s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config,
 ) (child.Status, error) {
@@ -156,8 +156,8 @@ func (c *Cmd) supervise(
 		<-c.KeepAlive(ctx, s, s.Note)
 	}
 	if job.wants.Consumer {
-		// Tell the cluster which secret versions this run uses before the command gets them. A
-		// rotation then waits for this run from the start.
+		// Report the secret versions to the cluster before the command gets them, so that a
+		// rotation cannot overlook this run.
 		var err error
 		if cfg.First, err = source.Hold(ctx, set); err != nil {
 			return child.Status{}, err
@@ -168,8 +168,8 @@ func (c *Cmd) supervise(
 		cfg.Updates = values.Follow(ctx, source, false, s.Note)
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
-	// If this process started with SIGHUP or SIGINT ignored, as under nohup, let the command
-	// inherit that. The exception is --watch with an --on-change reaction, which may need to send
+	// If SIGHUP or SIGINT was ignored when this process started, as under nohup, let the command
+	// ignore it too. The exception is --watch with an --on-change reaction, which may need to send
 	// these signals.
 	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep
 	defer cfg.Supervisor.Close()
@@ -210,7 +210,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	job.wants.Consumer = c.Hold || c.Watch
 	job.wants.Execution = c.Execution
 	if job.wants.Execution == "" {
-		// name the run in the audit log by its program only, because arguments may be secrets
+		// The audit log gets only the program's name, because the arguments may contain secrets.
 		job.wants.Execution = filepath.Base(argv[0])
 	}
 	for _, v := range vars {
@@ -231,9 +231,5 @@ func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, erro
 	if wants.Empty() && len(c.IDToken) == 0 {
 		return values.NewCluster(wants, nil, s.Note), nil
 	}
-	cl, err := c.Connect(s)
-	if err != nil {
-		return nil, err
-	}
-	return values.NewCluster(wants, cl, s.Note), nil
+	return c.NewSource(s, wants, len(c.IDToken) > 0)
 }

@@ -66,8 +66,8 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		}
 		spelled[upper] = n
 		if name.ReservedVariable(n) || c.AllowReserved {
-			// Names that are reserved on every OS were validated earlier. If such a name gets this
-			// far, it was explicitly allowed.
+			// This name is reserved on every OS and has passed an earlier check, so it was
+			// explicitly allowed.
 			continue
 		}
 		if name.ReservedVariable(upper) || slices.Contains([]string{

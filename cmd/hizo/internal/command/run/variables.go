@@ -80,9 +80,8 @@ func errReserved(variable string) error {
 		variable)
 }
 
-// fromEnvironment returns the encrypted variables that are set in the environment, for example by a
-// job's configuration. It ignores secret references in the environment. References are resolved
-// only if they come from this run's flags or env files.
+// fromEnvironment returns the encrypted variables that are set in the environment. It ignores
+// secret references, which `hizo run` accepts only from flags and env files.
 func fromEnvironment(environ []string) ([]variable, error) {
 	var out []variable
 	for _, entry := range environ {
@@ -125,7 +124,8 @@ func fromFile(path string) ([]variable, error) {
 
 func fromFlag(flag string) (variable, error) {
 	if name.IsAllFields(flag) {
-		// called only for its error, which explains where a wildcard is allowed
+		// ParseReference is called only for its error message, which explains where a wildcard is
+		// allowed.
 		_, err := name.ParseReference(flag)
 		return variable{}, err
 	}

@@ -63,9 +63,9 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// consumerState returns the state of a consumer, which is a process that has registered its use of
-// a secret. A rotation waits only for consumers in the state "old", which still use an earlier
-// version.
+// consumerState returns the state of a consumer (a process that has registered its use of a
+// secret). The state "old" means that the consumer still uses an earlier version. A rotation waits
+// only for consumers in that state.
 func consumerState(k *hizov1.ListConsumersResponse_Consumer) string {
 	switch {
 	case k.GetStale():

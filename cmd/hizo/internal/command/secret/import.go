@@ -199,10 +199,9 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 // planVariables adds a step that grants the imported fields to the pipeline as variables. It never
 // changes an existing variable.
 //
-// A pipeline that already has variables, or is in use, may leave out some of the secret's fields on
-// purpose. The `before` argument lists the fields that the secret had before the import. Such a
-// pipeline gets one of those fields only if the field is in the imported file and the user named
-// the pipeline with --pipeline.
+// The `before` argument lists the fields that the secret had before the import. A pipeline that is
+// in use or already has variables may omit some of those fields on purpose. An omitted field is
+// granted only if it is in the imported file and the user passed --pipeline.
 func (p *importPlan) planVariables(
 	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string,
 ) error {
@@ -223,7 +222,7 @@ func (p *importPlan) planVariables(
 	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name}
 	var rows [][]string
 	declared, all := map[string]string{}, false
-	wide := "" // the pipeline's reference to all fields of a secret, if it has such a reference
+	wide := "" // the pipeline's wildcard reference (all fields of a secret), if any
 	for _, v := range have.GetVariables() {
 		declared[v.GetName()], all = cli.VariableText(v), all || v.GetReference() == prefix+"*"
 		if name.IsAllFields(v.GetReference()) {
@@ -248,7 +247,7 @@ func (p *importPlan) planVariables(
 			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
 		case invalid != nil:
 			p.s.Note("warning: runs do not get %s, which is not a valid variable name: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
-		// do not grant reserved names such as PATH, which wildcard references also skip
+		// Do not grant reserved names such as PATH. Wildcard references skip these names too.
 		case name.ReservedVariable(strings.ToUpper(field)):
 			p.s.Note("warning: runs do not get %s, which controls which code runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
 		case all:

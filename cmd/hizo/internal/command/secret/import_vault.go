@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/vaultsource"
 )
 
-// fromVault copies secrets from a running Vault server. It grants no access to them.
+// fromVault copies secrets from a running HashiCorp Vault server. It does not grant any pipeline
+// access to the copies.
 func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 	if c.Pipeline.Name != "" {
 		return errors.New("an import from Vault grants nothing: leave --pipeline out, and use `hizo pipeline env set`")
@@ -54,9 +55,8 @@ func (p *importPlan) addNote(action, what, note string) {
 	p.steps = append(p.steps, importStep{[][]string{{action, what, note}}, func() error { return nil }})
 }
 
-// planCopy adds a step that copies a secret from Vault. Users repeat imports while both systems are
-// running, so planCopy skips unchanged values, and overwrites a newer value in Hizo only with
-// --replace.
+// planCopy adds a step that copies a secret from HashiCorp Vault. Imports are safe to repeat:
+// unchanged values are skipped, and a newer value in Hizo is overwritten only with --replace.
 func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
 	if err := p.planVault(secret.Vault); err != nil {
 		return err

@@ -37,10 +37,9 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := s.Confirm(question, false); err != nil {
 			return err
 		}
-		// The user has confirmed that fields of the current version may be dropped. Retry with
-		// check-and-set (Cas) on that version, so that the put fails if the secret has changed in
-		// the meantime. The version number comes from the error. If it is missing, Cas is 0 and the
-		// put fails.
+		// The user has confirmed that fields may be dropped. Retry with check-and-set (Cas), so
+		// that Put fails if the secret has changed in the meantime. A missing version in the error
+		// metadata parses as 0, which also makes Put fail.
 		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
 		req.RejectDroppedFields, req.Cas = false, new(uint32(current))
 		put, err = cl.Secrets().Put(s.Ctx, req)

@@ -24,8 +24,8 @@ type upstreamFinding struct {
 	Text   string `json:"text"`
 }
 
-// Run logs in to the upstream server from this machine, as the credential proxy would. The
-// cluster's nodes need no network route to the server.
+// Run tests the login to the upstream server, as the credential proxy would. It connects from this
+// machine, so the cluster's nodes do not need to reach the server.
 func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	launch.HardenProcess()
 	h := upstreams.NewCheck(cl, c.Upstream.Upstream)

@@ -21,9 +21,9 @@ type disableCmd struct {
 
 const revokeAll = "all"
 
-// Run disables a user. It first lists the grants that the user created, such as secret IDs and
-// certificates, and determines which to revoke. It revokes them only after disabling the user, who
-// could otherwise create new grants.
+// Run disables a user, and then revokes a selection of the grants (such as secret IDs and
+// certificates) that the user created. Disabling comes first, so that the user cannot create
+// replacements.
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	grants, err := c.grants(s, cl)
 	if err != nil {
@@ -59,15 +59,14 @@ func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
 }
 
 // showItemsToReview lists the roles that the user granted and the rotations that the user
-// configured. Each could be a backdoor: a role could belong to the user's second account, and a
-// rotation could send secret values to the user's own server. The --revoke flag does not remove
-// them, because that would lock out colleagues and stop rotations.
+// configured. The --revoke flag does not remove them, but they could be backdoors. For example, a
+// rotation could send secret values to the user's own server.
 func (c *disableCmd) showItemsToReview(s *cli.Session, cl *client.Client) error {
 	person := "user/" + c.Name
 	roles, errRoles := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
 	for _, b := range roles.GetBindings() {
 		if b.GetBy() == person && b.GetPrincipal() != person {
-			s.Note("check: %s gave the role %s to %s. Is that another person?", c.Name, b.GetRole(), b.GetPrincipal())
+			s.Note("check: %s gave the role %s to %s. Is that another user?", c.Name, b.GetRole(), b.GetPrincipal())
 		}
 	}
 	rotations, errRotations := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{})

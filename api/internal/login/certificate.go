@@ -1,4 +1,4 @@
-package auth
+package login
 
 import (
 	"context"
@@ -14,11 +14,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginCertificate authenticates the owner of the key in the connection's client certificate. The
-// owner and the expiry are read from the cluster's record of that key, not from the certificate.
-func (s *Service) LoginCertificate(
-	ctx context.Context, req *hizov1.LoginCertificateRequest,
-) (*hizov1.LoginResponse, error) {
+// WithCertificate authenticates a client by the public key in its TLS certificate. The account and
+// the expiry come from the cluster's record of that key, not from the certificate.
+func WithCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (*gate.Login, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), gate.MaxTokenTTL)
 	if err != nil {
 		return nil, err
@@ -38,8 +36,8 @@ func (s *Service) LoginCertificate(
 		Account: name.Principal{Kind: name.KindUser}, Method: gate.MethodCertificate, TTL: ttl, Certificate: key[:],
 	}
 	l.Verify = func(_ context.Context, a *gate.Attempt) (bool, error) {
-		// Check that the cluster's own CA issued the certificate. The TLS handshake is not enough,
-		// because it also accepts SVIDs from other CAs for LoginSPIFFE.
+		// Check that the cluster's own CA issued the certificate. The TLS handshake also accepts
+		// certificates from other CAs, which SPIFFE logins need.
 		if account.VerifyClientCertificate(chain[0], a.Store, a.Now) != nil {
 			return false, errNone
 		}
@@ -63,5 +61,5 @@ func (s *Service) LoginCertificate(
 		a.DependOn(gate.ObjPrincipal(l.Account))
 		return a.Enabled(l.Account)
 	}
-	return s.gate.Login(ctx, l)
+	return l, nil
 }

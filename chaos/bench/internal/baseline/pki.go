@@ -1,4 +1,4 @@
-package throughput
+package baseline
 
 import (
 	"crypto/ecdsa"
@@ -15,15 +15,16 @@ import (
 	"time"
 )
 
-// pki is a temporary certificate authority for an etcd, OpenBao or Vault cluster. It issues one
-// certificate, which all nodes and clients share.
-type pki struct {
-	ca, cert, key string // file paths
-	caPEM         []byte
+// PKI is a temporary certificate authority with one certificate, which all nodes and clients of one
+// cluster use.
+type PKI struct {
+	CA, Cert, Key string // file paths
+	CAPEM         []byte
 	pair          tls.Certificate
 }
 
-func newPKI(dir string) (*pki, error) {
+// NewPKI creates a PKI and writes its files to dir.
+func NewPKI(dir string) (*PKI, error) {
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -55,13 +56,13 @@ func newPKI(dir string) (*pki, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &pki{
-		ca: filepath.Join(dir, "ca.pem"), cert: filepath.Join(dir, "cert.pem"), key: filepath.Join(dir, "key.pem"),
-		caPEM: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: caDER}),
+	p := &PKI{
+		CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "cert.pem"), Key: filepath.Join(dir, "key.pem"),
+		CAPEM: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: caDER}),
 	}
 	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
-	for name, data := range map[string][]byte{p.ca: p.caPEM, p.cert: certPEM, p.key: keyPEM} {
+	for name, data := range map[string][]byte{p.CA: p.CAPEM, p.Cert: certPEM, p.Key: keyPEM} {
 		if err := os.WriteFile(name, data, 0o600); err != nil {
 			return nil, err
 		}
@@ -70,6 +71,7 @@ func newPKI(dir string) (*pki, error) {
 	return p, err
 }
 
-func (p *pki) client() *tls.Config {
-	return &tls.Config{RootCAs: pool(p.caPEM), Certificates: []tls.Certificate{p.pair}, MinVersion: tls.VersionTLS12}
+// Client returns the TLS configuration of a client that presents the certificate.
+func (p *PKI) Client() *tls.Config {
+	return &tls.Config{RootCAs: Pool(p.CAPEM), Certificates: []tls.Certificate{p.pair}, MinVersion: tls.VersionTLS12}
 }

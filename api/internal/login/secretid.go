@@ -1,4 +1,4 @@
-package auth
+package login
 
 import (
 	"bytes"
@@ -12,10 +12,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload authenticates a workload with a secret ID. After a single-use ID has been used,
+// WithSecretID authenticates a workload with a secret ID. After a single-use ID has been used,
 // only the same client can log in with it again. Such a repeated login replaces the client's
 // earlier token.
-func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
+func WithSecretID(req *hizov1.LoginWorkloadRequest) (*gate.Login, error) {
 	account, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {
 		return nil, err
@@ -24,7 +24,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 	if err != nil {
 		return nil, err
 	}
-	client, err := clientKey(req.GetClientKey())
+	client, err := ClientKey(req.GetClientKey())
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 	hash := id.Hash()
 	var l *gate.Login
 	l = &gate.Login{
-		Account: account, Method: gate.MethodSecretID, TTL: ttl, Mutation: req,
+		Account: account, Method: gate.MethodSecretID, TTL: ttl, Mutation: req, SingleUse: true,
 		Verify: func(_ context.Context, a *gate.Attempt) (bool, error) {
 			a.DependOn(fsm.ObjWorkload(account.Name))
 			stored, ok := a.Store.SecretID(hash[:])
@@ -73,8 +73,5 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 			}, nil
 		},
 	}
-	if req.GetReplaceToken() {
-		l.Mutation = nil // do not deduplicate retries: a retry just replaces the token again
-	}
-	return s.gate.Login(ctx, l)
+	return l, nil
 }

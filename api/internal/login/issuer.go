@@ -1,4 +1,4 @@
-package auth
+package login
 
 import (
 	"context"
@@ -19,11 +19,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginToken authenticates a workload with a token from an identity provider. If the issuer has the
+// WithJWT authenticates a workload with a token from an identity provider. If the issuer has the
 // "once" option, each token is accepted only once. Otherwise a token can be reused until it
 // expires, which is necessary for Kubernetes projected tokens.
-func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest) (*hizov1.LoginResponse, error) {
-	client, err := clientKey(req.GetClientKey())
+func WithJWT(f *federation.Federation, req *hizov1.LoginTokenRequest) (*gate.Login, error) {
+	client, err := ClientKey(req.GetClientKey())
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 		return nil, apierror.Invalid("token",
 			"not a signed JWT: it is cut, of another kind, or has claims that are ambiguous")
 	}
-	l, err := s.federatedLogin(gate.MethodOIDC, e, req.GetWorkload(), req.GetTtlSeconds())
+	l, err := federatedLogin(f, gate.MethodOIDC, e, req.GetWorkload(), req.GetTtlSeconds())
 	if err != nil {
 		return nil, err
 	}
@@ -53,28 +53,28 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 			AssertionIssued: a.Issued.UnixMilli(),
 		}, nil
 	}
-	return s.gate.Login(ctx, l)
+	return l, nil
 }
 
-// LoginSPIFFE authenticates a workload with the X.509-SVID of its connection. The TLS handshake has
+// WithSVID authenticates a workload with the X.509-SVID of its connection. The TLS handshake has
 // proven possession of the key, so the login cannot be replayed.
-func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFERequest) (*hizov1.LoginResponse, error) {
+func WithSVID(ctx context.Context, f *federation.Federation, req *hizov1.LoginSPIFFERequest) (*gate.Login, error) {
 	chain, ok := clientChain(ctx)
 	if !ok {
 		return nil, apierror.Newf(hizov1.ReasonUnauthenticated,
 			"the connection has no client certificate: connect with an X.509-SVID, or log in another way")
 	}
-	l, err := s.federatedLogin(gate.MethodSPIFFE, &federation.Evidence{Chain: chain}, req.GetWorkload(),
+	l, err := federatedLogin(f, gate.MethodSPIFFE, &federation.Evidence{Chain: chain}, req.GetWorkload(),
 		req.GetTtlSeconds())
 	if err != nil {
 		return nil, err
 	}
-	return s.gate.Login(ctx, l)
+	return l, nil
 }
 
 // federatedLogin returns a login whose account is determined by an identity provider's claims.
-func (s *Service) federatedLogin(
-	method string, e *federation.Evidence, asked string, seconds int64,
+func federatedLogin(
+	f *federation.Federation, method string, e *federation.Evidence, asked string, seconds int64,
 ) (*gate.Login, error) {
 	if asked != "" {
 		if _, err := name.Workload(asked); err != nil {
@@ -91,7 +91,7 @@ func (s *Service) federatedLogin(
 		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
-		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
+		trust, err := f.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
 		if err != nil {
 			return false, err
 		}
@@ -108,6 +108,7 @@ func (s *Service) federatedLogin(
 			l.Method = gate.MethodSPIFFE
 		}
 		l.Proof, l.Account.Name = found, found.Binding.Workload
+		l.SingleUse = found.Issuer.Once && e.Token != nil
 		l.NotAfter = a.Now + found.Binding.MaxTTL
 		if e.Token == nil {
 			l.NotAfter = min(l.NotAfter, found.Assertion.Expires.UnixMilli())
@@ -135,8 +136,9 @@ func unverifiedText(text string) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(text)))
 }
 
-// auditClaims returns the claims for the encrypted part of a login's audit record. These are the
-// claims that matched the binding or, if the login failed, the identity that the client claimed.
+// auditClaims returns the claims for the encrypted part of a login's audit record. After a
+// successful login, these are the claims that matched the binding. After a failed login, they
+// describe the identity that the client presented.
 func auditClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
 	out := make(map[string]string)
 	switch {

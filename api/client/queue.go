@@ -1,0 +1,152 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// A busy node puts new connections in a queue, and sends hizov1.QueueNotice while they wait. A
+// client that gets such notices keeps waiting, because opening more connections would only add to
+// the load.
+
+// errQueued means that a node is alive but busy, and the connection is waiting in its queue.
+var errQueued = errors.New("the node is busy, and the connection is still in its queue")
+
+// noticeReader wraps a connection, and strips the queue notices that a busy node sends before the
+// TLS ServerHello.
+type noticeReader struct {
+	net.Conn
+	of       *conn
+	patience time.Duration // how long the handshake may take once the notices stop
+
+	promised time.Time // time by which the node's next queue notice is due
+	passed   bool      // true once the notices have ended and TLS data has arrived
+	pending  []byte    // TLS data that was read while checking for a notice; Read returns it first
+}
+
+func (r *noticeReader) Read(p []byte) (int, error) {
+	for !r.passed {
+		head := make([]byte, len(hizov1.QueueNotice)) // any real TLS record is longer than a queue notice
+		n, err := io.ReadFull(r.Conn, head)
+		if n == 0 {
+			return 0, err
+		}
+		if string(head) != hizov1.QueueNotice {
+			r.passed, r.pending = true, head[:n]
+			break
+		}
+		wait := max(0, time.Until(r.promised)) + hizov1.QueueNoticeTime
+		r.promised = time.Now().Add(min(wait, hizov1.MaxQueueNoticeTime))
+		until := r.promised.Add(hizov1.QueueNoticeTime)
+		r.of.queuedUntil.Store(&until)
+		_ = r.SetDeadline(until.Add(r.patience))
+	}
+	if len(r.pending) == 0 {
+		return r.Conn.Read(p)
+	}
+	n := copy(p, r.pending)
+	r.pending = r.pending[n:]
+	return n, nil
+}
+
+// isQueued reports whether the node has recently said that the connection waits in its queue.
+func (n *conn) isQueued() bool {
+	until := n.queuedUntil.Load()
+	return until != nil && time.Now().Before(*until)
+}
+
+// stayIfQueued checks whether one of the given connections is waiting in a busy node's queue. If
+// so, it selects that connection for the call, and returns an error that wraps errQueued. The
+// caller must then call awaitTurn.
+func (k *call) stayIfQueued(begun []*conn) error {
+	i := slices.IndexFunc(begun, (*conn).isQueued)
+	if i < 0 || time.Now().After(k.queueDeadline) {
+		return nil
+	}
+	for _, n := range begun {
+		delete(k.tried, n.addr)
+	}
+	k.queued, k.current = begun[i], begun[i].addr
+	k.c.mu.Lock()
+	k.queued.users++
+	k.c.mu.Unlock()
+	return &ConnectError{Addr: k.current, Err: errQueued}
+}
+
+// awaitTurn waits while the last attempt's connection is in a busy node's queue. The wait ends
+// early if the connection fails or the node stops sending queue notices. The result tells the
+// caller whether to restart the call's timeout. It is false if no connection was queued, ctx is
+// done, or Config.QueueTimeout has expired.
+func (k *call) awaitTurn(ctx context.Context) bool {
+	n := k.queued
+	if n == nil {
+		return false
+	}
+	k.queued = nil
+	defer k.c.release(n)
+	ctx, cancel := context.WithDeadline(ctx, k.queueDeadline)
+	defer cancel()
+	for waiting := true; waiting && ctx.Err() == nil; {
+		until := n.queuedUntil.Load()
+		if until == nil {
+			break
+		}
+		step, stop := context.WithDeadline(ctx, *until)
+		waiting = n.ready(step) != nil && step.Err() != nil && n.isQueued()
+		stop()
+	}
+	return ctx.Err() == nil
+}
+
+// wasClosed reports whether the node accepted the connection and then closed it, as it does when its
+// queue is full.
+func (e *ConnectError) wasClosed() bool {
+	op, ok := errors.AsType[*net.OpError](e.Err)
+	return errors.Is(e.Err, io.EOF) || ok && !op.Timeout() && (op.Op == "read" || op.Op == "write")
+}
+
+// suggestsOverload reports whether a connection timed out or was closed. During a burst, that may
+// only mean that the node or this machine is overloaded.
+func (e *ConnectError) suggestsOverload() bool {
+	return e.wasClosed() || errors.Is(e.Err, errSlow) || os.IsTimeout(e.Err)
+}
+
+// maxExcuses limits how many consecutive timeouts the client attributes to its own lack of CPU time
+// instead of to the node.
+const maxExcuses = 4
+
+// `silence` decides whether a timeout is caused by the node or by this process's lack of CPU time.
+type silence struct {
+	period  time.Duration
+	excuses int // how many more timeouts may be attributed to this process
+}
+
+func (c *Client) newSilence(period time.Duration) *silence {
+	if c.cfg.QueueTimeout <= 0 {
+		return &silence{period: period}
+	}
+	return &silence{period: period, excuses: maxExcuses}
+}
+
+// isOwnFault reports whether this process is so short of CPU time that a missing response may not
+// be the node's fault. This can happen when the process starts many jobs at once.
+func (s *silence) isOwnFault() bool {
+	if s.excuses == 0 {
+		return false
+	}
+	began := time.Now()
+	runtime.Gosched() // returns after the other runnable goroutines have had their turn
+	if time.Since(began) < s.period/20 {
+		return false
+	}
+	s.excuses--
+	return true
+}

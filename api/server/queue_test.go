@@ -1,0 +1,28 @@
+package server
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Some calls never finish, such as those to an unknown method.
+func TestCallsCannotHoldATurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		queue, who := limit.NewQueue(1), limit.Network(netip.MustParseAddr("192.0.2.1"))
+		first, next := queue.Join(who), queue.Join(who)
+		held := &turn{ticket: first, timer: time.AfterFunc(turnHandshake, first.Leave)}
+		for range 2 {
+			held.beginCall()
+			select {
+			case <-next.Admitted():
+				return
+			case <-time.After(turnCall * 9 / 10):
+			}
+		}
+		t.Error("the second call has extended the turn")
+	})
+}

@@ -1,0 +1,330 @@
+package workload
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	crand "crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/chaos/check"
+	"github.com/hizo/hizo/chaos/history"
+)
+
+const (
+	issuer    = "ci"
+	issuerURL = "https://ci.example"
+	audience  = "chaos"
+	day       = 24 * 3600 // in seconds
+
+	// burst is the name of the workload, login binding, pipeline and vault used by jobs that start
+	// in a burst. Their secret never changes, because checking the linearizability of hundreds of
+	// concurrent reads would otherwise take too long.
+	burst = "burst"
+)
+
+// setupStarts creates an issuer, and the workloads and pipelines of the jobs that log in with its
+// JWTs.
+func (w *Workload) setupStarts(ctx context.Context, c *client.Client) error {
+	private, err := ecdsa.GenerateKey(elliptic.P256(), crand.Reader)
+	if err != nil {
+		return err
+	}
+	key := jose.JSONWebKey{Key: private, KeyID: "k", Algorithm: string(jose.ES256), Use: "sig"}
+	if w.signer, err = jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: key}, nil); err != nil {
+		return err
+	}
+	keys, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{key.Public()}})
+	if err != nil {
+		return err
+	}
+	if _, err := c.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{
+		Name: issuer, Url: issuerURL, Audiences: []string{audience}, Keys: keys, MaxAgeSeconds: 365 * day,
+	}}); err != nil {
+		return err
+	}
+	lasting := &hizov1.PipelineVariable{Name: variable, Reference: reference(Vault + "/k1")}
+	if err := createPipeline(ctx, c, check.Sweep, check.Sweep, lasting, w.passingVariable(0)); err != nil {
+		return err
+	}
+
+	if _, err := c.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: burst}); err != nil {
+		return err
+	}
+	e := w.Record.Begin(history.Event{Client: burst, Kind: history.Put, Key: burst + "/k", Value: w.value()})
+	put, err := c.Secrets().Put(ctx,
+		&hizov1.PutRequest{Vault: burst, Path: "k", Fields: map[string][]byte{"v": []byte(e.Value)}})
+	if err != nil {
+		return err
+	}
+	e.Version = put.GetVersion()
+	w.Record.End(outcome(e, nil))
+	if err := createPipeline(ctx, c, burst, burst,
+		&hizov1.PipelineVariable{Name: variable, Reference: reference(e.Key)}); err != nil {
+		return err
+	}
+	return bind(ctx, c, burst, burst)
+}
+
+// passingVariable returns the n-th temporary variable of the check.Sweep pipeline. Variable names
+// are never reused, so a removed variable never reappears.
+func (w *Workload) passingVariable(n int) *hizov1.PipelineVariable {
+	return &hizov1.PipelineVariable{
+		Name: fmt.Sprint("V", n), Reference: reference(fmt.Sprintf("%s/k%d", Vault, n%w.Keys)),
+	}
+}
+
+// bind lets JWTs with this subject log in as the workload. The binding has the workload's name.
+func bind(ctx context.Context, c *client.Client, workload, subject string) error {
+	_, err := c.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
+		Name: workload, Issuer: issuer, Workload: workload, Match: []*hizov1.Claim{{Name: "sub", Value: subject}},
+	}})
+	return err
+}
+
+// withJWT returns a StartRequest that logs in with a new JWT for the subject. The JWT is
+// long-lived, so that it stays valid even if the leader's clock is days ahead.
+func (w *Workload) withJWT(subject string) *hizov1.StartRequest {
+	now := time.Now().Unix()
+	signed, err := w.signer.Sign(fmt.Appendf(nil, `{"iss":%q,"aud":%q,"sub":%q,"iat":%d,"exp":%d}`,
+		issuerURL, audience, subject, now-day, now+300*day))
+	if err != nil {
+		panic(err) // signing with a valid key does not fail
+	}
+	token, _ := signed.CompactSerialize() // fails only if the JWT has more than one signature
+	return &hizov1.StartRequest{
+		Login: &hizov1.StartRequest_Jwt{Jwt: &hizov1.LoginTokenRequest{Token: token, ClientKey: clientKey()}},
+	}
+}
+
+func clientKey() []byte {
+	key := make([]byte, 32)
+	_, _ = crand.Read(key)
+	return key
+}
+
+// starter is an inject.Injector that wraps the request in a Start RPC, and stores the RPC's
+// response.
+type starter struct {
+	c        *client.Client
+	request  *hizov1.StartRequest
+	response *hizov1.StartResponse
+}
+
+// Inject implements inject.Injector.
+func (s *starter) Inject(
+	ctx context.Context, req *hizov1.InjectRequest, _ ...grpc.CallOption,
+) (_ *hizov1.InjectResponse, err error) {
+	s.request.Inject = req
+	s.response, err = s.c.Secrets().Start(ctx, s.request)
+	return s.response.GetInject(), err
+}
+
+// start calls the Start RPC, which logs a job in and returns its pipeline's variables. It returns
+// the history event, and the token if one was issued. If ctx has no deadline, callTimeout applies.
+func (w *Workload) start(
+	ctx context.Context, c *client.Client, e history.Event, req *hizov1.StartRequest,
+) (_ history.Event, token string) {
+	if e.Kind = history.Start; e.Request == "" {
+		e.Request = client.NewRequestID()
+	}
+	e = w.Record.Begin(e)
+	ctx = client.WithRequestID(ctx, e.Request)
+	if _, limited := ctx.Deadline(); !limited {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+	}
+	job := &starter{c: c, request: req}
+	got, err := inject.Fetch(ctx, job, inject.Request{Execution: e.Client, Pipeline: true})
+	token = job.response.GetLogin().GetToken()
+	if e = outcome(e, err); err == nil {
+		for i, v := range got.Variables {
+			key, _, _ := strings.Cut(strings.TrimPrefix(v.Source, "hizo://"), "#")
+			e.Audit = job.response.GetInject().GetVariables()[i].GetAuditSequence()
+			e.Values = append(e.Values, history.Variable{
+				Name: v.Name, Key: key, Version: v.Version, Value: string(v.Value.Reveal()), Audit: e.Audit,
+			})
+		}
+		if len(e.Values) == 0 || (token != "") != req.GetIssueToken() {
+			e.Reason = fmt.Sprintf("OTHER: %d values, token issued: %t", len(e.Values), token != "")
+		}
+	}
+	w.Record.End(e)
+	return e, token
+}
+
+// sweeps starts jobs continuously, while an administrator keeps changing the jobs' login binding
+// and pipeline.
+func (w *Workload) sweeps(ctx context.Context, seed uint64) {
+	var subject atomic.Pointer[string] // the JWT subject accepted by the most recently created binding
+	var jobs sync.WaitGroup
+	for i := range 3 {
+		jobs.Go(func() {
+			c, err := w.ConnectJob(byte(1 + i))
+			if err != nil {
+				return
+			}
+			defer c.Close()
+			rng := rand.New(rand.NewPCG(seed, uint64(400+i)))
+			for sleep(ctx, time.Duration(rng.IntN(10))*time.Millisecond) {
+				s := subject.Load()
+				if s == nil {
+					continue
+				}
+				req := w.withJWT(*s)
+				req.IssueToken = rng.IntN(2) == 0
+				e, _ := w.start(ctx, c, history.Event{
+					Client: fmt.Sprint(check.Sweep, i), Principal: "workload/" + check.Sweep, Token: *s,
+				}, req)
+				if e.Outcome != history.OK {
+					sleep(ctx, 100*time.Millisecond) // stay below the limit of failed logins
+				}
+			}
+		})
+	}
+	w.administer(ctx, &subject)
+	jobs.Wait()
+}
+
+// administer repeatedly creates a login binding, replaces a pipeline variable, and deletes the
+// binding. Each new binding accepts a different JWT subject, so JWTs for a deleted binding never
+// become valid again.
+func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[string]) {
+	c, err := w.Connect(w.Admin)
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	for n := 0; ctx.Err() == nil; n++ {
+		binding, old := fmt.Sprint("binding#", n), w.passingVariable(n).GetName()
+		w.insist(ctx, history.Bind, binding, func(ctx context.Context) error {
+			return bind(ctx, c, check.Sweep, binding)
+		})
+		subject.Store(&binding)
+		sleep(ctx, 200*time.Millisecond)
+		w.insist(ctx, history.Unset, old, func(ctx context.Context) error {
+			_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+				Vault: Vault, Name: check.Sweep, Unset: []string{old},
+				Set: []*hizov1.PipelineVariable{w.passingVariable(n + 1)},
+			})
+			return err
+		})
+		sleep(ctx, 100*time.Millisecond)
+		w.insist(ctx, history.Unbind, binding, func(ctx context.Context) error {
+			_, err := c.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: check.Sweep})
+			return err
+		})
+		sleep(ctx, 80*time.Millisecond)
+	}
+}
+
+// insist retries a change with the same request ID until it is acknowledged or ctx is done. This
+// ensures that the change cannot take effect after a later change.
+func (w *Workload) insist(ctx context.Context, kind, what string, change func(context.Context) error) {
+	request := client.NewRequestID()
+	for ctx.Err() == nil {
+		e := w.Record.Begin(history.Event{Client: "admin", Kind: kind, Token: what, Request: request})
+		call, cancel := context.WithTimeout(client.WithRequestID(ctx, request), callTimeout)
+		e = outcome(e, change(call))
+		cancel()
+		if w.Record.End(e); e.Outcome == history.OK {
+			return
+		}
+		pause(ctx, e)
+	}
+}
+
+// thefts starts jobs with one-time secret IDs, while simulated attackers try to use the same IDs.
+func (w *Workload) thefts(ctx context.Context, rng *rand.Rand) {
+	admin, err := w.Connect(w.Admin)
+	if err != nil {
+		return
+	}
+	defer admin.Close()
+	var clients [3]*client.Client
+	for i := range clients {
+		if clients[i], err = w.ConnectJob(byte(11 + i)); err != nil {
+			return
+		}
+		defer clients[i].Close()
+	}
+	for n := 0; sleep(ctx, 200*time.Millisecond); n++ {
+		call, cancel := context.WithTimeout(ctx, callTimeout)
+		id, err := admin.Identities().CreateSecretID(call, &hizov1.CreateSecretIDRequest{Workload: runner})
+		cancel()
+		if err == nil {
+			w.steal(ctx, clients, fmt.Sprint("secret-id#", n), id.GetSecretId(), rng)
+		}
+	}
+}
+
+// steal makes the owner of a secret ID and an attacker use the ID concurrently. A second attacker
+// then replays the ID. Half of the replays also copy the owner's request ID and client key.
+func (w *Workload) steal(ctx context.Context, clients [3]*client.Client, name, secretID string, rng *rand.Rand) {
+	issueToken := rng.IntN(2) == 0
+	start := func(who int, request string, key []byte) (history.Event, string) {
+		return w.start(ctx, clients[who], history.Event{
+			Client: [...]string{"owner", "thief", "late-thief"}[who], Principal: "workload/" + runner, Token: name,
+			OneTime: true, Request: request,
+		}, &hizov1.StartRequest{IssueToken: issueToken, Login: &hizov1.StartRequest_SecretId{
+			SecretId: &hizov1.LoginWorkloadRequest{Workload: runner, SecretId: secretID, ClientKey: key},
+		}})
+	}
+	var thief sync.WaitGroup
+	thief.Go(func() { start(1, "", clientKey()) })
+	key := clientKey()
+	owner, token := start(0, "", key)
+	thief.Wait()
+	if rng.IntN(2) == 0 {
+		start(2, owner.Request, key)
+	} else {
+		start(2, "", clientKey())
+	}
+	if token == "" {
+		return
+	}
+	// Check that the attackers' attempts did not revoke the owner's token.
+	if c, err := w.Connect(token); err == nil {
+		w.run(ctx, c)
+		_ = c.Close()
+	}
+}
+
+// StartBurstJob starts one job of a burst, with a new client. The `host` argument selects the job's
+// source IP address.
+func (w *Workload) StartBurstJob(ctx context.Context, host byte) error {
+	c, err := w.ConnectJob(host)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	e := history.Event{Client: burst, Principal: "workload/" + burst, Token: burst}
+	if e, _ = w.start(ctx, c, e, w.withJWT(burst)); e.Outcome != history.OK {
+		return errors.New(e.Reason)
+	}
+	return nil
+}
+
+// sleep waits for d. It returns false if ctx has ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
