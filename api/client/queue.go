@@ -150,3 +150,10 @@ func (s *silence) isOwnFault() bool {
 	s.excuses--
 	return true
 }
+
+// mayOutwait reports whether err says that the nodes were too slow, and a job has time left to try
+// again.
+func (k *call) mayOutwait(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Reason == ReasonTimeout && time.Now().Before(k.queueDeadline)
+}

@@ -133,9 +133,9 @@ func (w *watcher) run(ctx context.Context) error {
 			return context.Cause(ctx)
 		case errors.Is(err, errPreferredNodeReady):
 			continue
-		case !w.begun:
+		case !w.begun && !k.mayOutwait(err):
 			return err
-		case !received && w.isPermanent(err):
+		case w.begun && !received && w.isPermanent(err):
 			return err
 		}
 		if w.cfg.Retry != nil {

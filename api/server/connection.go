@@ -43,9 +43,9 @@ type clientConn struct {
 	http bool // net/http serves this connection; set during the handshake
 
 	expiry *time.Timer
-	pace   pacer  // nil unless the client is a job
-	turn   *turn  // slot in the handshake queue; nil on the web port
-	hello  []byte // bytes of the TLS ClientHello that were read ahead; Read returns them first
+	pace   *limit.Pacer // nil unless the client is a job
+	turn   *turn        // slot in the handshake queue; nil on the web port
+	hello  []byte       // bytes of the TLS ClientHello that were read ahead; Read returns them first
 
 	mu      sync.Mutex
 	pending []pendingResponse // HTTP/2 responses that are not sent yet; holdUnread checks them periodically
@@ -56,14 +56,14 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		n, err := c.Conn.Read(p)
 		// Throttle disconnects too, because a large batch of jobs may exit at once.
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
-			c.pace.wait()
+			c.pace.Wait()
 		}
 		return n, err
 	}
 	n := copy(p, c.hello)
 	if c.hello = c.hello[n:]; len(c.hello) == 0 {
 		c.hello = nil
-		c.pace.wait()
+		c.pace.Wait()
 	}
 	return n, nil
 }

@@ -77,7 +77,7 @@ func (s *Server) awaitLeader(ctx context.Context) {
 		select {
 		case <-changed:
 			// resume calls gradually, or the new leader would be overloaded and lose leadership
-			s.resumed.wait()
+			s.resumed.Wait()
 		case <-limit:
 			return
 		case <-s.ctx.Done():

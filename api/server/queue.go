@@ -47,6 +47,9 @@ const (
 	maxNotices       = int(hizov1.MaxQueueNoticeTime / hizov1.QueueNoticeTime)
 )
 
+// turnsPerCPU is the default number of connections of one queue that start at the same time.
+const turnsPerCPU = 16
+
 // acceptBatch is how many connections are accepted before other goroutines get to run.
 const acceptBatch = 64
 
@@ -60,17 +63,17 @@ type connQueues struct {
 	// jobs throttles reads on the connections of jobs, so that a burst of jobs cannot delay Raft
 	// heartbeats. The queues are not enough for that, because they limit only a connection's
 	// handshake and first call.
-	jobs pacer
+	jobs *limit.Pacer
 }
 
 type connClass struct{ job, known bool }
 
 func newConnQueues(l *request.Limits, known *limit.KnownNetworks) connQueues {
 	q := connQueues{waiting: limit.NewSlots(waitingLimit(l), known), byClass: make(map[connClass]*limit.Queue)}
-	q.jobs = newPacer()
+	q.jobs = limit.NewPacer()
 	turns := l.Turns
 	if turns == 0 {
-		turns = 16 * max(2, runtime.GOMAXPROCS(0))
+		turns = turnsPerCPU * max(2, runtime.GOMAXPROCS(0))
 	}
 	for _, class := range []connClass{{false, false}, {false, true}, {true, false}, {true, true}} {
 		q.byClass[class] = limit.NewQueue(turns)
@@ -194,10 +197,8 @@ func (l *queuedListener) awaitTurn(conn net.Conn) *clientConn {
 			if c.hello = hello; class.job {
 				c.pace = s.queues.jobs
 			}
-			c.turn = &turn{ticket: ticket, timer: time.AfterFunc(turnHandshake, func() {
-				c.pace.wait() // if this node is short of CPU time, this delays admitting the next job
-				ticket.Leave()
-			})}
+			leave := func() { c.pace.AfterBacklog(ticket.Leave) } // jobs that have begun go first
+			c.turn = &turn{leave: leave, timer: time.AfterFunc(turnHandshake, leave)}
 			return c
 		}
 	}
@@ -261,7 +262,7 @@ func (s *Server) waitForAdmission(
 // turn is the period in which a connection that has left the queue performs its TLS handshake and
 // first call. The methods do nothing on a nil or finished turn.
 type turn struct {
-	ticket *limit.Ticket
+	leave  func()      // admits the next connection
 	timer  *time.Timer // ends the turn
 	called atomic.Bool // the connection has begun a call
 	over   atomic.Bool // set by the end method, so that the connection's later calls need not lock the queue
@@ -286,6 +287,6 @@ func (t *turn) end() {
 	if t != nil && !t.over.Load() {
 		t.over.Store(true)
 		t.timer.Stop()
-		t.ticket.Leave()
+		t.leave()
 	}
 }

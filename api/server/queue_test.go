@@ -14,7 +14,7 @@ func TestCallsCannotHoldATurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queue, who := limit.NewQueue(1), limit.Network(netip.MustParseAddr("192.0.2.1"))
 		first, next := queue.Join(who), queue.Join(who)
-		held := &turn{ticket: first, timer: time.AfterFunc(turnHandshake, first.Leave)}
+		held := &turn{leave: first.Leave, timer: time.AfterFunc(turnHandshake, first.Leave)}
 		for range 2 {
 			held.beginCall()
 			select {

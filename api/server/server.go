@@ -87,7 +87,7 @@ type Server struct {
 	metrics         *metrics
 	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
-	resumed         pacer // paces the calls that have waited for a leader
+	resumed         *limit.Pacer // paces the calls that have waited for a leader
 	queues          connQueues
 	grpc            *grpc.Server
 
@@ -140,7 +140,7 @@ func New(c Config) *Server {
 		webRequests:             limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
-	s.resumed = newPacer()
+	s.resumed = limit.NewPacer()
 	s.queues = newConnQueues(&s.limits, s.knownNetworks)
 	s.gate = gate.New(gate.Config{
 		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics,
