@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -62,7 +63,12 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 	scheme := "https"
 	switch {
 	case kind == "elastic", kind == "https" && *collectorBin == "":
-		s := &formatServer{bulk: kind == "elastic", address: servertest.Host + ":0", ids: map[string]bool{}}
+		port, err := servertest.FreePort()
+		if err != nil {
+			t.Fatal(err)
+		}
+		address := net.JoinHostPort(servertest.Host, strconv.Itoa(port))
+		s := &formatServer{bulk: kind == "elastic", address: address, ids: map[string]bool{}}
 		s.Start(t)
 		return liveReceiver{s, kind, "s3cret", map[string]string{"url": s.server.URL, "ca": authorityOf(s.server)}}
 	case kind == "syslog", kind == "relp":

@@ -135,7 +135,7 @@ func TestInstallRejects(t *testing.T) {
 		"usage:":                   {debian, ""},
 		"can't be checked":         {machine{"dash", "Linux", "x86_64", "curl"}, url},
 		"hizo for darwin/amd64":    {machine{"dash", "Darwin", "x86_64", debian.tools}, url},
-		"the architecture riscv64":    {machine{"dash", "Linux", "riscv64", debian.tools}, url},
+		"the architecture riscv64": {machine{"dash", "Linux", "riscv64", debian.tools}, url},
 	} {
 		prefix, out, err := c.install(t, strings.Fields(c.args)...)
 		if err == nil || !strings.Contains(out, want) {

@@ -99,7 +99,7 @@ func (s *API) launch(t testing.TB, tpl *template, name string, command func(dir 
 // sidePort returns a free port for a server that needs more than one.
 func sidePort(t testing.TB) int {
 	t.Helper()
-	port, err := freePort()
+	port, err := FreePort()
 	must(t, err)
 	return port
 }

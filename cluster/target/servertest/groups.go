@@ -15,7 +15,7 @@ import (
 
 func freePortText(t testing.TB) string {
 	t.Helper()
-	port, err := freePort()
+	port, err := FreePort()
 	must(t, err)
 	return strconv.Itoa(port)
 }

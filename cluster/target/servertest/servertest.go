@@ -24,6 +24,7 @@ package servertest
 import (
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -155,12 +156,16 @@ func (a account) run(path string, args ...string) error {
 	return nil
 }
 
-// freePort returns a free port. Another process may take the port before the server binds it, so
-// callers must be ready to retry.
-func freePort() (int, error) {
-	l, err := net.Listen("tcp4", Host+":0")
-	if err != nil {
-		return 0, err
+// FreePort returns a free port. Another process may take the port before the server binds it, so
+// callers must be ready to retry. The port is below Linux's ephemeral range, so that no outgoing
+// connection takes it while the server restarts.
+func FreePort() (port int, err error) {
+	for range 100 {
+		port = 10_000 + mathrand.N(22_000)
+		var l net.Listener
+		if l, err = net.Listen("tcp4", net.JoinHostPort(Host, strconv.Itoa(port))); err == nil {
+			return port, l.Close()
+		}
 	}
-	return l.Addr().(*net.TCPAddr).Port, l.Close()
+	return 0, err
 }

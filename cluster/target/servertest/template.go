@@ -58,7 +58,7 @@ func (t *template) launch(
 ) (*server, error) {
 	var last error
 	for range attempts {
-		port, err := freePort()
+		port, err := FreePort()
 		if err != nil {
 			return nil, err
 		}
