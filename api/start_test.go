@@ -423,7 +423,7 @@ func TestJobLeavesANodeThatHangsWhileItIsQueued(t *testing.T) {
 		// Only the missing notices can make this client move on: all its timeouts outlast the test.
 		cl := must(client.New(client.Config{
 			Addrs: append([]string{hung.Addr().String()}, s.Addrs()...), CA: s.CA,
-			Timeout: time.Hour, AttemptTimeout: time.Hour, QueueTimeout: time.Hour,
+			Timeout: time.Hour, ConnectTimeout: time.Hour, QueueTimeout: time.Hour,
 		}))
 		defer cl.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -31,6 +31,10 @@ e2e-dos: ## Check that clients are served during a denial-of-service attack
 e2e-burst: hizod bench-tool ## Start 1,000 jobs at once, and fail if a job fails or the leader changes; ARGS='-jobs 10000'
 	$(TOOLS)/bench starts -only burst -jobs 1000 $(ARGS)
 
+e2e-slow: build bench-tool ## Run the quick start with nodes on 5% of a CPU, and over a link of 256 kbit/s
+	@tools/install-deps.sh $(CHAOS_PACKAGES) python3
+	$(TOOLS)/bench slow $(ARGS)
+
 e2e-soak: hizod bench-tool ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
 	$(TOOLS)/bench soak $(ARGS)

@@ -22,6 +22,7 @@ type pooled struct {
 }
 
 func newPooled(conn net.Conn, dial func() (net.Conn, error)) *pooled {
+	control(conn, func(fd uintptr) { setUserTimeout(fd, deadLinkTimeout) })
 	return &pooled{Conn: conn, dial: dial, idle: true}
 }
 
@@ -30,9 +31,12 @@ func (p *pooled) Read(b []byte) (int, error) {
 	return p.Conn.Read(b)
 }
 
-// slowestLink is the lowest supported bandwidth to a follower, in bytes per second. It equals 1
-// Mbit/s.
-const slowestLink = 1e6 / 8
+// slowestLink is the lowest supported bandwidth to a follower, in bytes per second: 64 kbit/s.
+const slowestLink = 64e3 / 8
+
+// deadLinkTimeout is how long the peer may acknowledge no data before the stream is closed. It lets
+// a large request fail long before its deadline if the link is down instead of slow.
+const deadLinkTimeout = 10 * time.Second
 
 // Write sends b. To allow for slow networks, it extends the deadline by the time needed to send b
 // at the slowestLink bandwidth.
@@ -60,6 +64,7 @@ func (p *pooled) reconnect() error {
 	}
 	_ = p.Conn.Close()
 	p.Conn = fresh
+	control(fresh, func(fd uintptr) { setUserTimeout(fd, deadLinkTimeout) })
 	return fresh.SetDeadline(p.deadline)
 }
 
@@ -73,6 +78,17 @@ func (p *pooled) SetDeadline(t time.Time) error {
 // isOpenAndIdle reports whether a stream is open and has no unread data. Between requests, unread
 // data can only mean that the peer is closing the stream.
 func isOpenAndIdle(conn net.Conn) bool {
+	open := true
+	return control(conn, func(fd uintptr) {
+		var one [1]byte
+		_, _, err := syscall.Recvfrom(int(fd), one[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		open = errors.Is(err, syscall.EAGAIN)
+	}) && open
+}
+
+// control calls f with the socket of a stream, if it has one. It returns false if the socket is
+// closed.
+func control(conn net.Conn, f func(fd uintptr)) bool {
 	s, ok := conn.(*Stream)
 	if !ok {
 		return true
@@ -82,14 +98,5 @@ func isOpenAndIdle(conn net.Conn) bool {
 		return true
 	}
 	raw, err := tcp.SyscallConn()
-	if err != nil {
-		return false
-	}
-	open := false
-	err = raw.Control(func(fd uintptr) {
-		var one [1]byte
-		_, _, err := syscall.Recvfrom(int(fd), one[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-		open = errors.Is(err, syscall.EAGAIN)
-	})
-	return err == nil && open
+	return err == nil && raw.Control(f) == nil
 }

@@ -87,11 +87,11 @@ func TestLargeRequestsGetMoreTime(t *testing.T) {
 		near, far := net.Pipe()
 		defer near.Close()
 		defer far.Close()
-		go func() { // simulate a 1 Mbit/s link whose buffers accept all bytes immediately
+		go func() { // simulate a 128 kbit/s link whose buffers accept all bytes immediately
 			if _, err := io.ReadFull(far, make([]byte, size)); err != nil {
 				return
 			}
-			time.Sleep(size * time.Second / slowestLink)
+			time.Sleep(size * time.Second / (128e3 / 8))
 			_, _ = far.Write([]byte("x"))
 		}()
 		conn := newPooled(near, nil)

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/overload"
 )
 
 // NewRequestID returns a new ID for a mutation: a UUIDv7 (RFC 9562, section 5.7) in its
@@ -32,94 +34,93 @@ func WithRequestID(ctx context.Context, id string) context.Context {
 }
 
 // invoke performs one unary call, with retries.
-func (c *Client) invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	caller := ctx
-	_, bounded := ctx.Deadline()
-	if !bounded {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.cfg.Timeout)
-		defer cancel()
-	}
-	k := c.newCall(ctx, method)
+func (c *Client) invoke(caller context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	k := c.newCall(caller, method)
 	if isOnlyCall(args) {
 		k.httpConns = map[string]*conn{}
 		defer k.closeHTTPConns()
 	}
-	searchStart := time.Now()
-	for {
-		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
-			// A long-running call may take hours, but finding the leader must not take longer than
-			// Config.Timeout.
-			return k.giveUpError(context.DeadlineExceeded)
+	// Two deadlines apply. The first limits the search for a node that can serve the call, and the
+	// second limits the whole call.
+	searchEnd, workEnd := k.started.Add(c.cfg.Timeout), k.started.Add(c.workTimeout)
+	deadline, bounded := caller.Deadline()
+	if bounded {
+		if workEnd = deadline; !isLongRunning(method) {
+			searchEnd = deadline
 		}
-		if err := k.next(ctx); err != nil {
+	}
+	search, cancel := context.WithDeadline(caller, searchEnd)
+	defer cancel()
+	for {
+		if err := k.next(search); err != nil {
 			return err
 		}
-		begun := time.Now()
-		sent, err := c.attempt(ctx, k, args, reply, opts)
-		if time.Since(begun) > c.cfg.AttemptTimeout {
-			searchStart = time.Now()
-		}
+		sent, err := c.attempt(caller, search, workEnd, k, args, reply, opts)
 		if err == nil {
 			c.setLeader(k.current)
 			c.openSpareConns(k.current)
 			return nil
 		}
-		// Config.Timeout excludes time spent waiting for a busy node, for the login rate limit, or
+		// The deadlines exclude time spent waiting for a busy node, for the login rate limit, or
 		// for CPU time on this machine.
 		wait, queued := k.rateLimitWait(fromStatus(err, k.current))
 		queued = (queued || c.newSilence(c.cfg.SuspectAfter).isOwnFault()) && time.Until(k.queueDeadline) > wait
-		if queued = k.awaitTurn(caller) || queued; queued && !bounded {
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
-			defer cancel()
-			searchStart = time.Now()
+		queued = (k.awaitTurn(caller) || queued) && !bounded
+		if queued {
+			workEnd = time.Now().Add(wait + c.workTimeout)
 		}
-		if err := k.handleFailure(ctx, sent, err); err != nil {
+		if queued || k.wasSlow && searchEnd.Before(workEnd) {
+			searchEnd = time.Now().Add(min(wait+c.cfg.Timeout, time.Until(workEnd)))
+			search, cancel = context.WithDeadline(caller, searchEnd)
+			defer cancel()
+		}
+		if err := k.handleFailure(search, sent, err); err != nil {
 			return err
 		}
 	}
 }
 
-// attemptTimeout returns the time limit of one attempt. Calls that hash a password get more time,
-// because a busy node may need many seconds for the hash, and every retry starts it again.
-func (c *Client) attemptTimeout(method string) time.Duration {
-	switch method {
-	case hizov1.AuthService_Login_FullMethodName, hizov1.AuthService_Enroll_FullMethodName,
-		hizov1.IdentityService_CreateUser_FullMethodName, hizov1.IdentityService_SetPassword_FullMethodName:
-		return 4 * c.cfg.AttemptTimeout
-	}
-	return c.cfg.AttemptTimeout
-}
+// slowAttempt is longer than a node holds a call to wait for an election. If an attempt takes this
+// long, the node itself is slow or hangs.
+const slowAttempt = 2 * time.Second
 
-// attempt sends the request to one node. It returns sent == false only if the request certainly did
-// not reach the node.
-func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []grpc.CallOption) (sent bool, err error) {
-	var giveUp context.CancelCauseFunc
-	if !sentOnce(k.method) {
-		if !slices.Contains(longRunning, k.method) {
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, c.attemptTimeout(k.method))
-			defer cancel()
-		}
-		ctx, giveUp = context.WithCancelCause(ctx)
-		defer giveUp(nil)
-	}
-	out, err := k.outgoing(ctx)
+// attempt sends the request to one node. It must get a connection before `search` is done, and the
+// response before `end`. It gives up earlier only if the connection breaks, the node stops
+// responding to pings, or another node becomes the leader. It returns sent == false only if the
+// request certainly did not reach the node.
+func (c *Client) attempt(
+	caller, search context.Context, end time.Time, k *call, args, reply any, opts []grpc.CallOption,
+) (sent bool, err error) {
+	k.wasSlow = false
+	ctx, cancel := context.WithDeadline(caller, end)
+	defer cancel()
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
+	withToken, err := k.outgoing(search) // may have to log in first
 	if err != nil {
 		return false, err
 	}
-	n, err := k.connect(ctx, false)
+	md, _ := metadata.FromOutgoingContext(withToken)
+	out := metadata.NewOutgoingContext(ctx, md)
+	n, err := k.connect(search, false)
 	if err != nil {
 		return false, err
 	}
 	defer c.release(n)
-	if giveUp != nil {
+	if !sentOnce(k.method) {
 		defer c.monitorAttempt(ctx, n, giveUp).Stop()
+	}
+	if !overload.IsLongPoll(k.method) {
+		if c.window.Acquire(ctx) != nil {
+			k.noteNewLeader(ctx)
+			return false, &ConnectError{Addr: n.addr, Err: errWindowFull}
+		}
+		defer func() { c.window.Release(err != nil && fromStatus(err, "").Reason == hizov1.ReasonOverloaded) }()
 	}
 	if c.cfg.Sending != nil {
 		c.cfg.Sending(k.method)
 	}
+	began := time.Now()
 	header, err := n.invoke(out, k, args, reply, opts)
 	c.notice(header)
 	if err != nil {
@@ -127,9 +128,14 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 			return false, bad
 		}
 		k.noteNewLeader(ctx)
+		k.wasSlow = time.Since(began) > slowAttempt
 	}
 	return true, err
 }
+
+// errWindowFull means that a call was not sent, because the client has limited its concurrent calls
+// to protect an overloaded node.
+var errWindowFull = errors.New("the node is overloaded, and earlier calls are still waiting for it")
 
 // notice calls Config.Notice if the response header contains a message for the user.
 func (c *Client) notice(header metadata.MD) {
@@ -148,6 +154,7 @@ type call struct {
 	current   string // address of the current attempt; the connect method may change it
 	reached   bool   // true once any node has responded or may have received the request
 	unknown   bool   // true if an earlier attempt may have changed the cluster's state
+	wasSlow   bool   // true if the last attempt was sent, and failed after more than slowAttempt
 	last      error
 	notLeader *Error // the last NOT_LEADER response; reported if no leader is found
 
@@ -327,6 +334,13 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	k.reached = true
 	e := fromStatus(err, addr)
 	k.last = e
+	if k.wasSlow {
+		k.notLeader = nil // an earlier election is no longer the cause of the delay
+		if e.Code == codes.DeadlineExceeded {
+			e.Message = fmt.Sprintf("%s did not finish the request within %v: the node is overloaded or hangs, or the network is slow",
+				addr, time.Since(k.started).Round(time.Second))
+		}
+	}
 	v := classifyError(e)
 	delete(k.rejected, addr)
 	delete(k.unreachable, addr)
@@ -409,8 +423,8 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 		}
 		return err // a local error, such as a missing token; other nodes would not help
 	}
-	if errors.Is(ce, errQueued) { // the node is busy but alive, so keep waiting for it
-		k.last, k.found, k.reached, k.notLeader = ce, addr, true, nil
+	if errors.Is(ce, errQueued) || errors.Is(ce, errWindowFull) { // the node is busy but alive, so keep waiting for it
+		k.last, k.found, k.reached, k.notLeader = ce, cmp.Or(k.found, addr), true, nil
 		k.markResponsive(addr)
 		return nil
 	}

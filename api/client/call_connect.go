@@ -24,7 +24,7 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 	if first.isReady() {
 		return first, nil
 	}
-	race, stop := context.WithTimeout(ctx, k.c.cfg.AttemptTimeout)
+	race, stop := context.WithTimeout(ctx, k.c.cfg.ConnectTimeout)
 	defer stop()
 	type result struct {
 		*conn

@@ -33,7 +33,7 @@ func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 		}
 		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
 		c := newClient(t, ca, func(cfg *client.Config) {
-			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
+			cfg.Timeout, cfg.SuspectAfter = time.Minute, 100*time.Millisecond
 		}, hanging, next)
 		var wg sync.WaitGroup
 		for range calls {
@@ -130,13 +130,13 @@ func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	}
 }
 
-// With a slow HSM, a TLS handshake can take longer than AttemptTimeout. The handshake keeps running
+// With a slow HSM, a TLS handshake can take longer than ConnectTimeout. The handshake keeps running
 // across attempts.
 func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
 	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.AttemptTimeout = 50 * time.Millisecond
+		cfg.ConnectTimeout = 50 * time.Millisecond
 		cfg.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			select {
 			case <-ctx.Done():
@@ -170,7 +170,7 @@ func TestQuietStreamFailsOver(t *testing.T) {
 			return s.Send(&hizov1.AuditRecord{Sequence: 5})
 		}
 		c := newClient(t, ca, func(cfg *client.Config) {
-			cfg.Timeout, cfg.AttemptTimeout = 500*time.Millisecond, 300*time.Millisecond
+			cfg.Timeout, cfg.ConnectTimeout = 500*time.Millisecond, 300*time.Millisecond
 		}, dying, heir)
 		s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
 		if err != nil {

@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/overload"
 )
 
 // Defaults for the Config fields of the same names.
 const (
 	DefaultTimeout        = 30 * time.Second
-	DefaultAttemptTimeout = 5 * time.Second
+	DefaultConnectTimeout = 5 * time.Second
 	DefaultSuspectAfter   = time.Second
 	DefaultPatience       = 10 * time.Second
 	DefaultBackoffBase    = 25 * time.Millisecond
@@ -24,6 +25,10 @@ const (
 	DefaultResolveEvery   = 30 * time.Second
 	DefaultReturnEvery    = 10 * time.Second
 )
+
+// defaultWorkTimeout is enough to transfer the largest message at 256 kbit/s, or to hash a password
+// with 1% of a CPU.
+const defaultWorkTimeout = 2 * time.Minute
 
 // Config configures a Client. Addrs is required, and so is either CA or PinnedKey. A duration of
 // zero or less selects its default.
@@ -46,12 +51,12 @@ type Config struct {
 	Pipeline string
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.
 	Certificate Certificate
-	// Timeout bounds a call whose context has no deadline.
+	// Timeout bounds a call whose context has no deadline. If it is not set, a call gets 30 seconds
+	// to find a node that can serve it, and up to two minutes while that node is working on it.
 	Timeout time.Duration
-	// AttemptTimeout bounds one attempt, so that a hanging node does not use up the time of the
-	// call. It does not apply to calls that work for a long time, such as creating a backup. Calls
-	// that hash a password get four times as long.
-	AttemptTimeout time.Duration
+	// ConnectTimeout is how long an attempt waits for a connection. There is no such limit on the
+	// request itself, because a retry would discard the work that a slow node has done.
+	ConnectTimeout time.Duration
 	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
 	// one of them is the leader.
 	SuspectAfter time.Duration
@@ -91,7 +96,10 @@ type Config struct {
 type Client struct {
 	pinned bool // true if the client talks to one fixed node and does not look for the leader
 	cfg    Config
-	tls    *tls.Config
+	// workTimeout bounds a call without a deadline while a node is working on it.
+	workTimeout time.Duration
+	window      overload.Window
+	tls         *tls.Config
 
 	mu       sync.Mutex
 	names    []*name       // configured addresses, followed by addresses learned from responses
@@ -126,8 +134,9 @@ func New(cfg Config) (*Client, error) {
 	if cfg.QueueTimeout > 0 {
 		conf.NextProtos = []string{hizov1.JobProtocol}
 	}
+	workTimeout := orDefault(cfg.Timeout, defaultWorkTimeout)
 	cfg.Timeout = orDefault(cfg.Timeout, DefaultTimeout)
-	cfg.AttemptTimeout = orDefault(cfg.AttemptTimeout, DefaultAttemptTimeout)
+	cfg.ConnectTimeout = orDefault(cfg.ConnectTimeout, DefaultConnectTimeout)
 	cfg.SuspectAfter = orDefault(cfg.SuspectAfter, DefaultSuspectAfter)
 	cfg.Patience = orDefault(cfg.Patience, DefaultPatience)
 	cfg.ResolveEvery = orDefault(cfg.ResolveEvery, DefaultResolveEvery)
@@ -142,7 +151,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},
-		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{},
+		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, workTimeout: workTimeout,
 	}
 	for _, a := range cfg.Addrs {
 		if c.findName(a) == nil {
@@ -190,7 +199,7 @@ func (c *Client) Node(addr string) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.pinned = true
+	n.pinned, n.workTimeout = true, c.workTimeout
 	return n, nil
 }
 

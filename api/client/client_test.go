@@ -185,41 +185,6 @@ func TestFailsOverWhenANodeDiesMidCall(t *testing.T) {
 	})
 }
 
-func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ca := newAuthority(t)
-		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-		other := newVirtualNode(t, ca, ok)
-		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 100 * time.Millisecond }, hanging, other)
-		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-			t.Fatal(err)
-		}
-		oneID(t, 2, hanging, other)
-	})
-}
-
-// On a busy node, hashing a password can take longer than AttemptTimeout. The client must keep
-// waiting for the login.
-func TestSlowPasswordHashIsNotAbandoned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ca := newAuthority(t)
-		n := newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
-			select {
-			case <-time.After(2 * client.DefaultAttemptTimeout):
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		})
-		c := newClient(t, ca, func(cfg *client.Config) {
-			cfg.Timeout, cfg.AttemptTimeout = time.Minute, client.DefaultAttemptTimeout
-		}, n)
-		if _, err := c.Auth().Login(t.Context(), &hizov1.LoginRequest{}); err != nil {
-			t.Fatal(err)
-		}
-	})
-}
-
 // The port accepts connections, but never completes the handshake.
 func TestUnresponsivePortDoesNotUseUpTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -229,7 +194,7 @@ func TestUnresponsivePortDoesNotUseUpTheCall(t *testing.T) {
 			return conn, nil
 		}}
 		other := newVirtualNode(t, ca, ok)
-		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 100 * time.Millisecond }, silent, other)
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.ConnectTimeout = 100 * time.Millisecond }, silent, other)
 		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
 			t.Fatal(err)
 		}
@@ -241,7 +206,7 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		n := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 50 * time.Millisecond }, n)
+		c := newClient(t, ca, nil, n)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		begun := time.Now()
@@ -255,7 +220,7 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 		}
 		synctest.Wait()
 		ids := n.calls()
-		if u.RequestID != oneID(t, len(ids), n) || len(ids) < 2 || u.Method != hizov1.SecretService_Put_FullMethodName {
+		if u.RequestID != oneID(t, 1, n) || u.Method != hizov1.SecretService_Put_FullMethodName {
 			t.Errorf("%+v after %d attempts", u, len(ids))
 		}
 
@@ -321,7 +286,7 @@ func TestCanceledMutationIsUnknown(t *testing.T) {
 func TestInitIsSentOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error { return status.Error(codes.Unavailable, "lost") })
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = time.Millisecond }, n)
+	c := newClient(t, ca, nil, n)
 	_, err := c.Cluster().Init(t.Context(), &hizov1.InitRequest{})
 	if _, is := errors.AsType[*client.UnknownOutcomeError](err); !is {
 		t.Errorf("got %T: %v", err, err)

@@ -100,7 +100,7 @@ func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Splice: true, Passwords: auth.Params{Memory: 64 << 10, Time: 10, Threads: 1}})
 	var repeated bytes.Buffer
 	cl, err := client.New(client.Config{
-		Addrs: c.Addrs(), CA: c.CA, SuspectAfter: 100 * time.Millisecond, AttemptTimeout: time.Minute,
+		Addrs: c.Addrs(), CA: c.CA, SuspectAfter: 100 * time.Millisecond,
 		Timeout: time.Minute,
 		Logger:  slog.New(slog.NewTextHandler(&repeated, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})

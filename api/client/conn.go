@@ -121,7 +121,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 // connectTimeout returns the timeout for dialing and for the TLS handshake. Waiting in a busy
 // node's queue does not count against it.
 func (c *Client) connectTimeout() time.Duration {
-	return max(c.cfg.AttemptTimeout, DefaultAttemptTimeout)
+	return max(c.cfg.ConnectTimeout, DefaultConnectTimeout)
 }
 
 func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -191,7 +191,7 @@ func (n *conn) invoke(
 	ctx context.Context, k *call, args, reply any, opts []grpc.CallOption,
 ) (header metadata.MD, err error) {
 	if n.http != nil {
-		return n.http.invoke(ctx, k.c.cfg.UserAgent, k.method, args, reply)
+		return n.http.invoke(ctx, 2*k.c.connectTimeout(), k.c.cfg.UserAgent, k.method, args, reply)
 	}
 	err = n.grpc.Invoke(ctx, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
 	return header, err
@@ -337,7 +337,7 @@ func (h handshake) ClientHandshake(
 // perform the handshake.
 func (c *Client) beginHandshake(n *conn, raw net.Conn) net.Conn {
 	_ = raw.SetDeadline(time.Now().Add(c.connectTimeout()))
-	if c.cfg.QueueTimeout <= 0 {
+	if c.cfg.QueueTimeout <= 0 && n.http == nil {
 		return raw
 	}
 	return &noticeReader{Conn: raw, of: n, patience: c.connectTimeout()}

@@ -130,10 +130,10 @@ func consumerUses(versions map[string]uint32) ([]*hizov1.ConsumerUse, error) {
 
 // Run sends at least three heartbeats per TTL, so that secret rotations keep waiting for this
 // consumer. Failures are only logged. When ctx is done, Run calls Leave with a timeout of
-// Config.AttemptTimeout, and returns context.Cause(ctx).
+// Config.ConnectTimeout, and returns context.Cause(ctx).
 func (k *Consumer) Run(ctx context.Context) error {
 	defer func() {
-		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.AttemptTimeout)
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.ConnectTimeout)
 		defer cancel()
 		if err := k.Leave(last); err != nil {
 			k.c.cfg.Logger.Warn("the consumer could not be unregistered; it goes stale by itself", "consumer",

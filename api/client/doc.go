@@ -22,12 +22,13 @@
 //     powered-off machine drops connection attempts silently, and a distant node is slow too. If
 //     the slow node is the leader, the call returns to it.
 //   - If an attempt takes longer than Config.SuspectAfter, the client asks the other nodes whether
-//     one of them is the leader, and if so continues there. Config.AttemptTimeout ends an attempt
-//     in any case.
+//     one of them is the leader, and if so continues there. Otherwise it keeps waiting, as long as
+//     the node responds to pings. A node that is silent for 15 seconds counts as down.
+//   - If a node responds that it is overloaded, the client sends fewer calls at once.
 //   - While there is no leader, nodes hold calls for up to a second, so that a call gets its
 //     response right after an election.
 //
-// A call ends at the deadline of its context, or after Config.Timeout if the context has none. When
+// A call ends at the deadline of its context, or as Config.Timeout says if it has none. When
 // the context is canceled, the call ends immediately.
 //
 // # Lists

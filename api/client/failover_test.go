@@ -158,7 +158,7 @@ func TestHintByName(t *testing.T) {
 }
 
 // Powered-off machines drop connection attempts silently. The client dials the next address in
-// parallel, long before AttemptTimeout. The next call tries the unreachable machines last.
+// parallel, long before ConnectTimeout. The next call tries the unreachable machines last.
 func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	w.set("10.0.0.1:1", nil)
@@ -166,7 +166,7 @@ func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 	w.set("10.0.0.3:1", newNode(t, ca, ok))
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs = []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"}
-		cfg.Dial, cfg.Timeout, cfg.AttemptTimeout = w.dial, 30*time.Second, 30*time.Second
+		cfg.Dial, cfg.Timeout, cfg.ConnectTimeout = w.dial, 30*time.Second, 30*time.Second
 	})
 	for range 3 {
 		if err := whoAmI(t, c); err != nil {
@@ -179,7 +179,7 @@ func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 }
 
 // A hanging leader keeps its connections open while the other nodes elect a new leader. The call
-// moves to the new leader with the same request ID, without waiting for AttemptTimeout.
+// moves to the new leader with the same request ID.
 func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -188,7 +188,7 @@ func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
 		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(hanging.addr) })
 		c := newClient(t, ca, func(cfg *client.Config) {
-			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 50*time.Millisecond
+			cfg.Timeout, cfg.SuspectAfter = time.Minute, 50*time.Millisecond
 		}, hanging, follower, next)
 		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
 			t.Fatal(err)
@@ -218,7 +218,7 @@ func TestSlowLeaderIsWaitedFor(t *testing.T) {
 		other := newVirtualNode(t, ca, ok)
 		other.health = func(string) bool { asked.Add(1); return false }
 		c := newClient(t, ca, func(cfg *client.Config) {
-			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
+			cfg.Timeout, cfg.SuspectAfter = time.Minute, 100*time.Millisecond
 		}, slow, other)
 		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
 			t.Fatal(err)
@@ -247,7 +247,7 @@ func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 	w.set("10.0.0.2:1", slow)
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs, cfg.Dial = []string{"10.0.0.1:1", "10.0.0.2:1"}, w.dial
-		cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 50*time.Millisecond
+		cfg.Timeout, cfg.SuspectAfter = time.Minute, 50*time.Millisecond
 	})
 	if _, err := c.Auth().Login(t.Context(), &hizov1.LoginRequest{}); err != nil {
 		t.Fatal(err)
@@ -255,35 +255,16 @@ func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 	oneID(t, 1, slow)
 }
 
-// A backup or a demotion may outlast AttemptTimeout. It is not canceled and restarted.
-func TestLongRunningCallIsNotCutOff(t *testing.T) {
-	ca := newAuthority(t)
-	leader := newNode(t, ca, func(ctx context.Context, _ int) error {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(200 * time.Millisecond):
-			return nil
-		}
-	})
-	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Timeout, cfg.AttemptTimeout = time.Minute, 20*time.Millisecond
-	}, leader)
-	if _, err := c.Cluster().Demote(t.Context(), &hizov1.DemoteRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 1, leader)
-}
-
 // A long-running call has a long deadline. If there is no leader, the call must fail well before
 // that deadline.
 func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 	ca := newAuthority(t)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
+	follower.set(func() { follower.anyMethod = true })
 	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 100 * time.Millisecond }, follower)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	if _, err := c.Cluster().Demote(ctx, &hizov1.DemoteRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
+	if _, err := c.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
 		t.Errorf("nobody leads: %v", err)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/hizo/hizo/api/hizov1"
 )
@@ -89,14 +90,15 @@ type node struct {
 	server *grpc.Server
 	dial   func(context.Context) (net.Conn, error) // custom dialer; nil means TCP
 
-	mu      sync.Mutex
-	ids     []string // request IDs received, in order
-	tokens  []string
-	gone    []string                                     // unreachable nodes that the last call reported
-	watch   func(attempt int) error                      // Watch handler; a nil error keeps the stream open
-	health  func(service string) bool                    // health check; if nil, the node reports NOT_SERVING
-	respond func(ctx context.Context, attempt int) error // handler of unary calls; a nil error means success
-	stream  func(hizov1.AuditService_TailServer, int) error
+	mu        sync.Mutex
+	anyMethod bool     // the respond function serves every unary method, with an empty response
+	ids       []string // request IDs received, in order
+	tokens    []string
+	gone      []string                                     // unreachable nodes that the last call reported
+	watch     func(attempt int) error                      // Watch handler; a nil error keeps the stream open
+	health    func(service string) bool                    // health check; if nil, the node reports NOT_SERVING
+	respond   func(ctx context.Context, attempt int) error // handler of unary calls; a nil error means success
+	stream    func(hizov1.AuditService_TailServer, int) error
 }
 
 func newNode(t *testing.T, ca *authority, respond func(ctx context.Context, attempt int) error) *node {
@@ -133,6 +135,16 @@ func (n *node) serveOn(t *testing.T, ca *authority, name string, lis net.Listene
 	n.addr, n.pin = lis.Addr().String(), sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
 	server := grpc.NewServer( // same limits as the real server
 		grpc.MaxConcurrentStreams(128),
+		grpc.UnaryInterceptor(n.intercept),
+		grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
+			out, err := n.intercept(s.Context(), nil, nil, func(context.Context, any) (any, error) {
+				return nil, status.Error(codes.Unimplemented, "unknown method")
+			})
+			if err != nil {
+				return err
+			}
+			return s.SendMsg(out)
+		}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
 		grpc.Creds(credentials.NewTLS(&tls.Config{
 			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert},
@@ -148,6 +160,23 @@ func (n *node) serveOn(t *testing.T, ca *authority, name string, lis net.Listene
 	var done sync.WaitGroup
 	done.Go(func() { _ = server.Serve(lis) }) // Serve returns when Stop is called
 	t.Cleanup(func() { server.Stop(); done.Wait() })
+}
+
+// set changes the fields of a node that is serving.
+func (n *node) set(change func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	change()
+}
+
+func (n *node) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	n.mu.Lock()
+	anyMethod := n.anyMethod
+	n.mu.Unlock()
+	if !anyMethod {
+		return next(ctx, req)
+	}
+	return new(emptypb.Empty), n.respond(ctx, n.seen(ctx))
 }
 
 func (n *node) seen(ctx context.Context) int {
@@ -203,13 +232,6 @@ func (n *node) Init(ctx context.Context, _ *hizov1.InitRequest) (*hizov1.InitRes
 		return nil, err
 	}
 	return &hizov1.InitResponse{}, nil
-}
-
-func (n *node) Demote(ctx context.Context, _ *hizov1.DemoteRequest) (*hizov1.Member, error) {
-	if err := n.respond(ctx, n.seen(ctx)); err != nil {
-		return nil, err
-	}
-	return &hizov1.Member{}, nil
 }
 
 func (n *node) Tail(_ *hizov1.TailRequest, s grpc.ServerStreamingServer[hizov1.AuditRecord]) error {

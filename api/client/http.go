@@ -61,7 +61,7 @@ func (k *call) httpConnTo(addr string) *conn {
 		if err == nil {
 			context.AfterFunc(h.open, func() { _ = raw.Close() })
 			config := k.c.tls.Clone()
-			config.NextProtos = append(config.NextProtos, "http/1.1")
+			config.NextProtos = []string{hizov1.JobProtocol, "http/1.1"} // jobs get interim responses
 			secure := tls.Client(k.c.beginHandshake(n, raw), config)
 			err = secure.Handshake()
 			if n.endHandshake(raw, secure.ConnectionState(), err); err == nil {
@@ -82,8 +82,11 @@ func (k *call) closeHTTPConns() {
 	}
 }
 
-// invoke sends one request with the outgoing metadata of ctx. Its errors are gRPC status errors.
-func (h *httpConn) invoke(ctx context.Context, agent, method string, args, reply any) (metadata.MD, error) {
+// invoke sends one request with the outgoing metadata of ctx. It fails if the node sends nothing for
+// the duration `silence`. Its errors are gRPC status errors.
+func (h *httpConn) invoke(
+	ctx context.Context, silence time.Duration, agent, method string, args, reply any,
+) (metadata.MD, error) {
 	body, err := proto.Marshal(args.(proto.Message))
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
@@ -104,7 +107,7 @@ func (h *httpConn) invoke(ctx context.Context, agent, method string, args, reply
 		req.Header.Set("Connect-Timeout-Ms", strconv.FormatInt(max(1, time.Until(deadline).Milliseconds()), 10))
 	}
 	defer context.AfterFunc(ctx, h.close)()
-	resp, data, err := h.roundTrip(req)
+	resp, data, err := h.roundTrip(req, silence)
 	if err != nil || resp.Close {
 		h.close()
 	}
@@ -124,7 +127,7 @@ func (h *httpConn) invoke(ctx context.Context, agent, method string, args, reply
 	return header, nil
 }
 
-func (h *httpConn) roundTrip(req *http.Request) (*http.Response, []byte, error) {
+func (h *httpConn) roundTrip(req *http.Request, silence time.Duration) (*http.Response, []byte, error) {
 	// Buffer the request, so that the headers and the body are sent in one TLS record.
 	var out bytes.Buffer
 	defer func() { clear(out.Bytes()) }()
@@ -134,13 +137,29 @@ func (h *httpConn) roundTrip(req *http.Request) (*http.Response, []byte, error) 
 	if _, err := h.tls.Write(out.Bytes()); err != nil {
 		return nil, nil, err
 	}
-	resp, err := http.ReadResponse(bufio.NewReader(h.tls), req)
+	in := bufio.NewReader(idleTimeoutReader{h.tls, silence})
+	resp, err := http.ReadResponse(in, req)
+	for err == nil && resp.StatusCode == http.StatusContinue { // the node is still working
+		_ = resp.Body.Close()
+		resp, err = http.ReadResponse(in, req)
+	}
 	if err != nil {
 		return nil, nil, err
 	}
 	defer resp.Body.Close()
 	data, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxResponse))
 	return resp, data, err
+}
+
+// idleTimeoutReader fails if no data arrives within the timeout.
+type idleTimeoutReader struct {
+	conn    *tls.Conn
+	timeout time.Duration
+}
+
+func (r idleTimeoutReader) Read(p []byte) (int, error) {
+	_ = r.conn.SetReadDeadline(time.Now().Add(r.timeout))
+	return r.conn.Read(p)
 }
 
 // statusOf converts an error response of the Connect protocol to a gRPC status error.

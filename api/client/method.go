@@ -39,20 +39,9 @@ func needsToken(method string) bool { return !slices.Contains(tokenless, method)
 // allowsFollower reports whether any node can serve a method, not only the leader.
 func allowsFollower(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }
 
-// longRunning lists the methods that may run for a long time. AttemptTimeout does not apply to
-// them, because each retry would start over and the call would never finish.
-var longRunning = []string{
-	hizov1.RotationService_DryRun_FullMethodName,
-	hizov1.AuditService_Prove_FullMethodName, // may have to read archived audit records
-	hizov1.SinkService_TestSink_FullMethodName,
-	hizov1.SSOService_PutProvider_FullMethodName,
-	hizov1.SSOService_BeginDevice_FullMethodName,
-	hizov1.SSOService_LoginDevice_FullMethodName,
-	hizov1.BackupService_CreateBackup_FullMethodName,
-	hizov1.BackupService_ListBackups_FullMethodName,
-	hizov1.ClusterService_Attest_FullMethodName,
-	hizov1.ClusterService_Promote_FullMethodName,
-	hizov1.ClusterService_Demote_FullMethodName,
-	hizov1.ClusterService_Remove_FullMethodName,
-	hizov1.ClusterService_TransferLeader_FullMethodName,
+// isLongRunning reports whether callers give a method a deadline of minutes or hours. Finding the
+// leader must not take longer than Config.Timeout even then.
+func isLongRunning(method string) bool {
+	return method == hizov1.BackupService_CreateBackup_FullMethodName ||
+		method == hizov1.BackupService_ListBackups_FullMethodName
 }

@@ -88,7 +88,7 @@ func (s *stream) RecvMsg(m any) error {
 		s.call.noteNewLeader(s.attempt)
 		// If the stream stayed open for a while before it failed, restart the timeout for finding a
 		// node.
-		if time.Since(s.opened) > s.c.cfg.AttemptTimeout {
+		if time.Since(s.opened) > s.c.cfg.ConnectTimeout {
 			s.call.started = time.Now()
 		}
 		if err := s.call.handleFailure(s.ctx, true, err); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/overload"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -76,8 +77,12 @@ type admission struct {
 	// gRPC.
 	unwatch func() bool
 
-	authenticated bool // the token was valid when the call began
-	health        bool // the call is a health check, which has no timeout
+	readTimeout time.Duration // Limits.RequestReadTimeout
+	arrived     int           // bytes of the request that have arrived since the timer was last set
+
+	principal     string // the token's owner; set if authenticated is true
+	authenticated bool   // the token was valid when the call began
+	health        bool   // the call is a health check, which has no timeout
 	// ceremony is true for a call that initializes or unseals the cluster.
 	ceremony bool
 	timing   bool // the timer has been reset to Limits.UnauthenticatedCallTimeout
@@ -139,9 +144,9 @@ func (s *Server) admit(
 	a := &admission{
 		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
 		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health,
-		ceremony: slots == s.unauthenticated.ceremonies, turn: turnOf(ctx),
+		ceremony: slots == s.unauthenticated.ceremonies, turn: turnOf(ctx), readTimeout: s.limits.RequestReadTimeout,
 	}
-	if m := s.rpcs[method]; m != nil && m.stream != nil || isLongPoll(method) {
+	if m := s.rpcs[method]; m != nil && m.stream != nil || overload.IsLongPoll(method) {
 		a.streams = s.streams
 		a.turn.end()
 	}
@@ -151,6 +156,7 @@ func (s *Server) admit(
 	// checks the token, so nothing else would end them.
 	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
 		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
+		a.principal = principal
 		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
 	} else {
 		a.slot, ok = slots.Take(addr, stop(gate.TooManyCalls))
@@ -160,13 +166,6 @@ func (s *Server) admit(
 	}
 	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TimedOut))
 	return context.WithValue(ctx, admissionKey{}, a), a, nil
-}
-
-// isLongPoll reports whether a unary method may block until something changes. Such calls count
-// against the limit on open streams.
-func isLongPoll(method string) bool {
-	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName ||
-		method == hizov1.RotationService_Get_FullMethodName
 }
 
 func (a *admission) releaseSlot() {

@@ -42,6 +42,7 @@ type clientConn struct {
 	end  context.CancelFunc
 	http bool // net/http serves this connection; set during the handshake
 
+	secure net.Conn // the TLS layer on top of this connection; set if net/http serves it
 	expiry *time.Timer
 	pace   *limit.Pacer // nil unless the client is a job
 	turn   *turn        // slot in the handshake queue; nil on the web port

@@ -240,7 +240,7 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 		if err := x.call.reserve(ctx, size); err != nil {
 			return body, err
 		}
-		body, err = appendAtMost(body, r.Body, most+1)
+		body, err = appendAtMost(body, countedBody{r.Body, x.call}, most+1)
 	}
 	if err != nil {
 		err = apierror.Newf(hizov1.ReasonInvalid,

@@ -53,6 +53,9 @@ func (s *Server) connectRoute(m *rpc) route {
 			r.Header.Set(hizov1.MetaRequestID, id)
 			r = r.WithContext(metadata.NewIncomingContext(r.Context(), metadataOf(r.Header, false)))
 		}
+		if x.conn.pace != nil && m.stream == nil && r.ProtoMajor == 1 && r.ProtoMinor == 1 {
+			defer x.conn.sendInterimResponses()()
+		}
 		handler().ServeHTTP(x, r)
 		if x.status == 0 {
 			// Remove the empty Accept-Encoding header that connect-go adds. The header is needed

@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/overload"
 )
 
 // Per-connection limits, for gRPC and HTTP.
@@ -79,6 +80,13 @@ func (s *Server) interceptUnary(
 		return nil, err
 	}
 	s.waitForLeaderIfNeeded(ctx, info.FullMethod)
+	if a, ok := admissionOf(ctx); ok && a.authenticated && !overload.IsLongPoll(info.FullMethod) {
+		if !s.shedder.Admit(a.principal) {
+			s.gate.CountRejected(gate.ClientAddr(ctx), a.principal, gate.TooManyCalls)
+			return nil, apierror.New(hizov1.ReasonOverloaded)
+		}
+		defer s.shedder.Done(a.principal, time.Now())
+	}
 	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
 		return nil, err
 	}

@@ -100,6 +100,7 @@ func (s *Server) read(ctx context.Context, m any) error {
 		for _, part := range data {
 			b = append(b, part.ReadOnlyData()...)
 		}
+		a.received(data.Len())
 		data.Free()
 	}
 	if err := admitElements(ctx, countProtoElements(0, b, message.ProtoReflect().Descriptor())); err != nil {

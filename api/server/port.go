@@ -68,6 +68,7 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if !ok || !c.http {
 		return conn, tlsInfo(conn), nil
 	}
+	c.secure = conn
 	if err := c.Conn.SetDeadline(time.Time{}); err != nil {
 		return nil, nil, err
 	}

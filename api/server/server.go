@@ -25,6 +25,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/overload"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -89,6 +90,7 @@ type Server struct {
 	unauthenticated unauthenticatedLimits
 	resumed         *limit.Pacer // paces the calls that have waited for a leader
 	queues          connQueues
+	shedder         overload.Shedder
 	grpc            *grpc.Server
 
 	// The following fields serve HTTP, and are read-only after New.

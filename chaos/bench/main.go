@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/dos"
 	"github.com/hizo/hizo/chaos/bench/failover"
 	"github.com/hizo/hizo/chaos/bench/growth"
+	"github.com/hizo/hizo/chaos/bench/overload"
 	"github.com/hizo/hizo/chaos/bench/regions"
 	"github.com/hizo/hizo/chaos/bench/sizing"
 	"github.com/hizo/hizo/chaos/bench/soak"
@@ -38,6 +39,8 @@ var scenarios = []scenario{
 	{"growth", "cost of operations with a small and a large audit log", growth.Run},
 	{"regions", "latency of a cluster that spans regions", regions.Run},
 	{"dos", "effect of denial-of-service attacks on other clients", dos.Run},
+	{"overload", "goodput at five times the load that the cluster can serve", overload.Run},
+	{"slow", "common commands with little CPU time or a slow network", overload.RunSlow},
 	{"soak", "resource leaks under a steady load", soak.Run},
 }
 

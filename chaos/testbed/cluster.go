@@ -173,7 +173,7 @@ func (c *Cluster) Addrs() []string {
 
 // Client returns a client with this token, or an unauthenticated client if token is empty.
 func (c *Cluster) Client(token string) (*client.Client, error) {
-	cfg := client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: 2 * time.Second}
+	cfg := client.Config{Addrs: c.Addrs(), CA: c.CA, ConnectTimeout: 2 * time.Second}
 	if token != "" {
 		cfg.Token = client.Token(token)
 	}
@@ -245,9 +245,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		}
 		c.Shares = append(c.Shares, string(bytes.TrimSpace(share)))
 	}
-	// Use a long timeout for creating the administrator, because hashing a password takes seconds
-	// on a busy machine.
-	anonymous, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: time.Minute})
+	anonymous, err := c.Client("")
 	if err != nil {
 		return err
 	}

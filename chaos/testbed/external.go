@@ -56,7 +56,7 @@ func (c *Cluster) NewExternalClient() (*client.Client, error) {
 // client waits in the node's queue. The `host` argument selects the source IP address.
 func (c *Cluster) JobClient(host byte) (*client.Client, error) {
 	return client.New(client.Config{
-		Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: 2 * time.Second, QueueTimeout: time.Minute,
+		Addrs: c.Addrs(), CA: c.CA, ConnectTimeout: 2 * time.Second, QueueTimeout: time.Minute,
 		Dial: DialFrom(ExternalAddr(255, host)),
 	})
 }

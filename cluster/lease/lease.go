@@ -53,7 +53,7 @@ type Config struct {
 	Users         map[string]target.Users
 	Logger        *slog.Logger
 	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
-	CreateTimeout time.Duration // timeout for creating one user; default 4 s, less than the client's timeout
+	CreateTimeout time.Duration // timeout for creating one user; default 20 s, less than the client's timeout
 	Workers       int           // concurrent calls per database server; default 4
 	BatchSize     int           // leases handled per log entry; default 64, at most fsm.MaxLeaseBatch
 	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
@@ -80,7 +80,7 @@ func New(cfg Config) *Engine {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	cfg.DropTimeout = cmp.Or(cfg.DropTimeout, 10*time.Second)
-	cfg.CreateTimeout = cmp.Or(cfg.CreateTimeout, 4*time.Second)
+	cfg.CreateTimeout = cmp.Or(cfg.CreateTimeout, 20*time.Second)
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
 	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
 	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)

@@ -56,7 +56,8 @@ type Limits struct {
 	Ceremonies int
 	Health     int // concurrent health checks; limited separately from other calls
 
-	RequestReadTimeout time.Duration // time allowed for receiving a request message
+	// time allowed for receiving a request, or each 16 KiB of it if the client is authenticated
+	RequestReadTimeout time.Duration
 	// time allowed for an unauthenticated call after its message has arrived
 	UnauthenticatedCallTimeout time.Duration
 	// maximum lifetime of a connection if no client in its network has logged in recently

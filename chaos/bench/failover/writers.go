@@ -91,7 +91,7 @@ func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration
 }
 
 func (w *writers) run(ctx context.Context, i int) {
-	// Do not use testbed's Cluster.Client, which shortens the client's per-attempt timeout. This
+	// Do not use testbed's Cluster.Client, which shortens the client's connect timeout. This
 	// benchmark must measure a client with default settings.
 	c, err := client.New(client.Config{Addrs: w.c.Addrs(), CA: w.c.CA, Token: client.Token(w.c.Token())})
 	if err != nil {

@@ -97,7 +97,6 @@ func (l *load) report(length time.Duration) (err error) {
 func (l *load) connect(token client.TokenSource) (*client.Client, error) {
 	return client.New(client.Config{
 		Addrs: l.cluster.Addrs(), CA: l.cluster.CA, Token: token, Patience: callTimeout,
-		AttemptTimeout: callTimeout / 2,
 	})
 }
 

@@ -39,7 +39,7 @@ def read_credential(path: str, pattern: bytes, what: str, next_step: str) -> Sec
 
 
 class Cluster(Endpoint):
-    attempt_timeout = 10
+    silence_timeout = 10  # a node that is working on a request sends "100 Continue" every two seconds
     login_hint = ""  # replaces the usual next step of UNAUTHENTICATED
 
     def __init__(self, addrs: list[str], cacert: str, token_file: str, pipeline: str, timeout: float | None) -> None:
@@ -76,6 +76,7 @@ class Cluster(Endpoint):
 
     def headers(self, call: Call) -> dict[str, str]:
         headers = super().headers(call) | ({"Hizo-Pipeline": self._pipeline} if self._pipeline else {})
+        headers |= call.timeout_headers()
         if call.path in _LOGINS:
             return headers | call.retry_headers()
         return headers | {"Authorization": f"Bearer {self._token().reveal()}"}

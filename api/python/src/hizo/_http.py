@@ -57,6 +57,11 @@ class Call:
             "Hizo-Attempt": str(int(self._began_unix * 1e6) + int((time.monotonic() - self._began) * 1e6)),
         }
 
+    def timeout_headers(self) -> dict[str, str]:
+        """Tells the node when to give up, if the caller has set the timeout."""
+        left = max(self.end - time.monotonic(), _SHORTEST_ATTEMPT)
+        return {} if self._patient else {"Connect-Timeout-Ms": str(int(left * 1000))}
+
     def excuse(self, waited: float) -> None:
         """Takes seconds of waiting for a busy node off the clock, unless the caller has set the timeout."""
         if self._patient:
@@ -66,7 +71,7 @@ class Call:
 class Endpoint(ABC):
     """The agent or the cluster. `timeout` limits a request with all its attempts, in seconds; None is the default."""
 
-    attempt_timeout = float("inf")
+    silence_timeout = float("inf")  # seconds without any data after which an attempt fails
 
     def __init__(self, timeout: float | None) -> None:
         self._own_timeout = timeout
@@ -139,7 +144,7 @@ class Endpoint(ABC):
             time.sleep(wait)
 
     def _time_for_attempt(self, call: Call) -> float:
-        return min(max(call.end - time.monotonic(), _SHORTEST_ATTEMPT), self.attempt_timeout)
+        return min(max(call.end - time.monotonic(), _SHORTEST_ATTEMPT), self.silence_timeout)
 
     def _attempt(self, call: Call, stream: bool) -> tuple[_Connection, Any]:
         connection = self._take_idle()

@@ -25,7 +25,7 @@ type Globals struct {
 	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"File that stores the token (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
 	Format    string        `enum:"table,json,yaml" default:"table" help:"Output as table, json or yaml."`
 	JSON      bool          `name:"json" help:"Short for --format json."`
-	Timeout   time.Duration `default:"30s" help:"Timeout for one request, including all retries."`
+	Timeout   time.Duration `help:"Timeout for one request, including all retries. Default: 30s, or 2m while a node is working on it." placeholder:"TIME"`
 	Verbose   bool          `short:"v" help:"Report every retried request on standard error."`
 }
 

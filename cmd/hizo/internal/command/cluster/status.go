@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -62,7 +63,7 @@ func queryNodes(s *cli.Session) ([]nodeStatus, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Timeout = min(cfg.Timeout, 5*time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 5*time.Second)
 	cfg.Patience = time.Second
 	path, err := s.TokenPath()
 	if err != nil {

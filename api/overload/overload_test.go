@@ -1,0 +1,117 @@
+package overload_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hizo/hizo/api/overload"
+)
+
+// node models a server with one CPU, which serves 500 calls per second in order of arrival. A
+// rejection costs a quarter of a call.
+type node struct {
+	shedder overload.Shedder
+	mu      sync.Mutex
+	busy    time.Time // when the CPU has finished all work that has arrived
+}
+
+const callCost = 2 * time.Millisecond
+
+func (n *node) work(cost time.Duration) {
+	n.mu.Lock()
+	n.busy = time.Now().Add(max(0, time.Until(n.busy)) + cost)
+	wait := time.Until(n.busy)
+	n.mu.Unlock()
+	time.Sleep(wait) // virtual time
+}
+
+func (n *node) serve(principal string) (rejected bool) {
+	if !n.shedder.Admit(principal) {
+		n.work(callCost / 4)
+		return true
+	}
+	defer n.shedder.Done(principal, time.Now())
+	n.work(callCost)
+	return false
+}
+
+// offer starts calls at a fixed rate per second, each with a deadline of two seconds. It returns
+// the rate of the calls that met their deadline.
+func (n *node) offer(clients []overload.Window, rate int, duration time.Duration) int {
+	var good atomic.Int64
+	var calls sync.WaitGroup
+	for i := range rate * int(duration/time.Second) {
+		calls.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+			defer cancel()
+			for window := &clients[i%len(clients)]; ctx.Err() == nil && window.Acquire(ctx) == nil; {
+				rejected := n.serve("workload/busy")
+				if window.Release(rejected); !rejected {
+					if ctx.Err() == nil {
+						good.Add(1)
+					}
+					return
+				}
+			}
+		})
+		time.Sleep(time.Second / time.Duration(rate))
+	}
+	calls.Wait()
+	return int(good.Load()) / int(duration/time.Second)
+}
+
+func TestGoodputSurvivesFiveTimesTheCapacity(t *testing.T) {
+	for _, count := range []int{1, 16, 128} {
+		t.Run(fmt.Sprint(count, " clients"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, clients := new(node), make([]overload.Window, count)
+				if got := n.offer(clients, 2500, 20*time.Second); got < 400 {
+					t.Errorf("%d calls per second met their deadline, want at least 400 of 500", got)
+				}
+				if got := n.offer(clients, 400, 5*time.Second); got != 400 {
+					t.Errorf("after the overload, %d of 400 calls per second met their deadline", got)
+				}
+			})
+		})
+	}
+}
+
+func TestBusyPrincipalDoesNotLockOutOthers(t *testing.T) {
+	var s overload.Shedder
+	for s.Admit("workload/busy") {
+	}
+	if !s.Admit("user/operator") {
+		t.Error("another principal was rejected")
+	}
+}
+
+// A call that gives up just when it gets a slot must not keep the slot.
+func TestWindowLosesNoSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w overload.Window
+		var calls sync.WaitGroup
+		for range 2000 {
+			calls.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if w.Acquire(ctx) == nil {
+					<-ctx.Done()
+					w.Release(false)
+				}
+			})
+		}
+		calls.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for i := range 128 {
+			if w.Acquire(ctx) != nil {
+				t.Fatalf("only %d slots are left", i)
+			}
+		}
+	})
+}

@@ -1,0 +1,91 @@
+// Package overload keeps a node's goodput high when clients send more calls than it can serve.
+//
+// Without a limit, calls would wait longer and longer, until each one timed out just before it was
+// served. So the node rejects calls when most calls are slow (Shedder). A rejection costs CPU time
+// too, so a client that gets rejections sends fewer calls at once (Window). Both adjust their limit
+// like TCP's congestion control (RFC 5681, section 3.1).
+package overload
+
+import (
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// IsLongPoll reports whether a unary method may block until something changes. The duration of such
+// a call says nothing about the node's load, so neither a Shedder nor a Window should count it.
+func IsLongPoll(method string) bool {
+	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName ||
+		method == hizov1.RotationService_Get_FullMethodName
+}
+
+const (
+	slowCall = 500 * time.Millisecond // a call that takes longer counts as slow
+	interval = 250 * time.Millisecond // how often the Shedder adjusts its limit
+
+	// Bounds of the Shedder's limit on concurrent calls.
+	minCalls, maxCalls = 128, 16384
+	// reservedCalls is how many concurrent calls each principal may make even if the limit is
+	// reached. One busy principal therefore cannot lock out the others.
+	reservedCalls = 4
+)
+
+// Shedder limits the concurrent calls of a node. It lowers the limit while most calls take longer
+// than half a second, and raises it otherwise. It never cancels a call that it has admitted. The
+// zero value is ready to use, and is safe for concurrent use.
+type Shedder struct {
+	mu         sync.Mutex
+	limit      int
+	running    int
+	principals map[string]int // running calls by principal
+
+	since      time.Time // start of the current interval
+	slow, fast int       // calls that have finished in the current interval
+}
+
+// Admit reports whether the node should serve a call. If so, the caller must later call Done.
+func (s *Shedder) Admit(principal string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.principals == nil {
+		s.principals, s.limit = make(map[string]int), maxCalls
+	}
+	if s.running >= s.limit && s.principals[principal] >= reservedCalls {
+		return false
+	}
+	s.running++
+	s.principals[principal]++
+	return true
+}
+
+// Done records the end of an admitted call that began at the given time.
+func (s *Shedder) Done(principal string, began time.Time) {
+	now := time.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.running--
+	if s.principals[principal]--; s.principals[principal] == 0 {
+		delete(s.principals, principal)
+	}
+	if now.Sub(began) > slowCall {
+		s.slow++
+	} else {
+		s.fast++
+	}
+	elapsed := now.Sub(s.since)
+	if elapsed < interval {
+		return
+	}
+	switch {
+	case s.slow > s.fast:
+		// Allow as many calls as the node has lately finished in the time of one slow call.
+		s.limit = max(minCalls, min(s.limit, (s.slow+s.fast)*int(slowCall/time.Millisecond)/
+			int(elapsed/time.Millisecond)))
+	case s.running < s.limit/2:
+		s.limit = min(maxCalls, 2*s.limit) // the overload is over
+	default:
+		s.limit = min(maxCalls, s.limit+s.limit/16)
+	}
+	s.since, s.slow, s.fast = now, 0, 0
+}

@@ -1,0 +1,84 @@
+package overload
+
+import (
+	"container/list"
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+const (
+	// maxWindow is the number of concurrent calls that a node allows on one connection.
+	maxWindow = 128
+	// successesPerSlot is how many calls must succeed for the window to grow by one.
+	successesPerSlot = 16
+	// rejectionPause is the average time for which a rejected call's slot stays unused.
+	rejectionPause = 500 * time.Millisecond
+)
+
+// Window limits the concurrent calls of a client. The limit is halved each time a node rejects a
+// call as overloaded, and grows slowly while calls succeed. Of the calls that wait for a slot, the
+// newest goes first, because it has the most time left before its deadline. The zero value is ready
+// to use, and is safe for concurrent use.
+type Window struct {
+	mu        sync.Mutex
+	closed    int // slots out of maxWindow that may not be used at present
+	used      int
+	successes int
+	waiting   list.List // list of chan struct{}, oldest first; a channel is closed to hand over a slot
+}
+
+// Acquire waits for a slot, or returns the error of ctx. After a nil error, the caller must call
+// Release.
+func (w *Window) Acquire(ctx context.Context) error {
+	w.mu.Lock()
+	if w.used+w.closed < maxWindow {
+		w.used++
+		w.mu.Unlock()
+		return nil
+	}
+	granted := make(chan struct{})
+	position := w.waiting.PushBack(granted)
+	w.mu.Unlock()
+	select {
+	case <-granted:
+		return nil
+	case <-ctx.Done():
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	select {
+	case <-granted:
+		w.free()
+	default:
+		w.waiting.Remove(position)
+	}
+	return ctx.Err()
+}
+
+// Release ends a call. The argument says whether a node has rejected the call as overloaded.
+func (w *Window) Release(rejected bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !rejected {
+		if w.successes++; w.successes >= successesPerSlot {
+			w.successes, w.closed = 0, max(0, w.closed-1)
+		}
+		w.free()
+		return
+	}
+	w.closed += (maxWindow - w.closed) / 2
+	time.AfterFunc(rejectionPause/2+rand.N(rejectionPause), func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.free()
+	})
+}
+
+// free returns a slot, and hands the available slots to waiting calls. The caller holds w.mu.
+func (w *Window) free() {
+	for w.used--; w.used+w.closed < maxWindow && w.waiting.Len() > 0; w.used++ {
+		close(w.waiting.Remove(w.waiting.Back()).(chan struct{}))
+	}
+}
