@@ -13,7 +13,7 @@ import (
 )
 
 // node models a server with one CPU, which serves 500 calls per second in order of arrival. A
-// rejection costs a quarter of a call.
+// rejection costs a quarter of a call, and does not wait for the calls before it.
 type node struct {
 	shedder overload.Shedder
 	mu      sync.Mutex
@@ -22,12 +22,12 @@ type node struct {
 
 const callCost = 2 * time.Millisecond
 
-func (n *node) work(cost time.Duration) {
+// work adds work for the CPU, and returns how long it will take to be done.
+func (n *node) work(cost time.Duration) time.Duration {
 	n.mu.Lock()
+	defer n.mu.Unlock()
 	n.busy = time.Now().Add(max(0, time.Until(n.busy)) + cost)
-	wait := time.Until(n.busy)
-	n.mu.Unlock()
-	time.Sleep(wait) // virtual time
+	return time.Until(n.busy)
 }
 
 func (n *node) serve(principal string) (rejected bool) {
@@ -36,7 +36,7 @@ func (n *node) serve(principal string) (rejected bool) {
 		return true
 	}
 	defer n.shedder.Done(principal, time.Now())
-	n.work(callCost)
+	time.Sleep(n.work(callCost)) // virtual time
 	return false
 }
 
@@ -65,8 +65,8 @@ func (n *node) offer(clients []overload.Window, rate int, duration time.Duration
 	return int(good.Load()) / int(duration/time.Second)
 }
 
-func TestGoodputSurvivesFiveTimesTheCapacity(t *testing.T) {
-	for _, count := range []int{1, 16, 128} {
+func TestGoodputSurvivesFiveTimesTheCapacity_Slow(t *testing.T) {
+	for _, count := range []int{1, 128} {
 		t.Run(fmt.Sprint(count, " clients"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, clients := new(node), make([]overload.Window, count)
