@@ -111,6 +111,7 @@ func New(c Config) (*Server, error) {
 func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Config, passwords *account.Passwords) {
 	ctx, g, limits, log, node := env.Context, env.Gate, env.Limits, env.Logger, c.Node
 	sinks := cmp.Or(c.Sinks, sink.New(sink.Config{}))
+	probes := request.NewSlots(limits.Probes, max(1, limits.Probes/4), "too many tests of other servers are running")
 	redirectURL := ""
 	if c.Web != nil {
 		redirectURL = c.Web.Origin + "/sso/callback"
@@ -126,7 +127,9 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 		Gate: g, Passwords: passwords, Federation: env.Federation,
 		KnownNetworks: env.KnownNetworks, PasswordBudget: env.PasswordBudget,
 	}))
-	hizov1.RegisterBackupServiceServer(r, backup.New(backup.Config{Gate: g, Limits: limits, Scheduler: c.Backups}))
+	hizov1.RegisterBackupServiceServer(r, backup.New(backup.Config{
+		Gate: g, Limits: limits, Probes: probes, Scheduler: c.Backups,
+	}))
 	hizov1.RegisterClusterServiceServer(r, cluster.New(cluster.Config{
 		Gate: g, Limits: limits, Logger: log, Node: node,
 		BootstrapToken: c.BootstrapToken, Development: c.Development, Version: c.Version,
@@ -148,14 +151,14 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	hizov1.RegisterPipelineServiceServer(r, pipeline.New(pipeline.Config{Gate: g, Limits: limits, CA: node.Keys()}))
 	hizov1.RegisterPolicyServiceServer(r, policy.New(policy.Config{Gate: g, Limits: limits}))
 	hizov1.RegisterRotationServiceServer(r, rotation.New(rotation.Config{
-		Gate: g, Limits: limits, Context: ctx, Leader: node, Engine: c.Rotations,
+		Gate: g, Limits: limits, Probes: probes, Context: ctx, Leader: node, Engine: c.Rotations,
 	}))
 	hizov1.RegisterSecretServiceServer(r, secret.New(secret.Config{
 		Gate: g, Limits: limits, Federation: env.Federation,
 	}))
-	hizov1.RegisterSinkServiceServer(r, sinkservice.New(sinkservice.Config{Gate: g, Engine: sinks}))
+	hizov1.RegisterSinkServiceServer(r, sinkservice.New(sinkservice.Config{Gate: g, Engine: sinks, Probes: probes}))
 	hizov1.RegisterSSOServiceServer(r, sso.New(sso.Config{
-		Gate: g, Limits: limits, Federation: env.Federation,
+		Gate: g, Limits: limits, Probes: probes, Federation: env.Federation,
 		KnownNetworks: env.KnownNetworks, Clock: env.Clock, RedirectURL: redirectURL,
 	}))
 	hizov1.RegisterUpstreamServiceServer(r, upstream.New(upstream.Config{

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A job that makes only one call uses the Connect protocol over HTTP/1.1 instead of gRPC
@@ -134,7 +135,7 @@ func (h *httpConn) roundTrip(req *http.Request) (*http.Response, []byte, error) 
 	if _, err := h.tls.Write(out.Bytes()); err != nil {
 		return nil, nil, err
 	}
-	resp, err := http.ReadResponse(bufio.NewReader(h.tls), req)
+	resp, err := http.ReadResponse(bufio.NewReader(outbound.LimitConn(h.tls, 2*maxResponse)), req)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -309,8 +309,15 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		g.countForged(a, err)
 		return nil, err
 	}
-	if v := firstDenied(verdicts); v != nil {
-		return nil, g.deny(ctx, c, a, verdicts, v)
+	denied := firstDenied(verdicts)
+	needsPermission := a.Entitled || slices.ContainsFunc(verdicts, func(v *verdict) bool {
+		return !v.needsNoPermission
+	})
+	if len(a.Caller.Roles) > 0 || denied == nil && needsPermission {
+		a.Caller.limits.MarkPrivileged(g.clock())
+	}
+	if denied != nil {
+		return nil, g.deny(ctx, c, a, verdicts, denied)
 	}
 	if err := a.checkWebSession(ctx, c); err != nil {
 		return nil, g.reject(ctx, c, a, verdicts, err)
@@ -318,9 +325,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 	if c.AuditDenialsOnly {
 		return a.newResult(fsm.Result{}), nil
 	}
-	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool {
-		return !v.needsNoPermission
-	}) {
+	if !a.counted && !needsPermission {
 		a.counted = true
 		if err := g.limit(a, a.Caller.limits.AllowSelfService); err != nil {
 			return nil, err

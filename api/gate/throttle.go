@@ -188,7 +188,7 @@ func (g *Gate) countForged(a *Attempt, err error) {
 // limitDenials rate-limits the audit records of a caller's rejected calls. It returns nil if this
 // call may get its own records. Otherwise it only counts the call, and returns a rate limit error.
 func (g *Gate) limitDenials(a *Attempt, decision fsm.Decision) error {
-	err := a.Caller.limits.AllowDenial(time.UnixMilli(a.Now), len(a.Subjects))
+	err := a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects))
 	if err != nil {
 		g.throttle.countRateLimited(a, decision)
 	}
@@ -246,7 +246,7 @@ func (g *Gate) Run(ctx context.Context) {
 }
 
 // flushCounts commits the pending counts of rejected calls as audit records. If a commit fails, its
-// counts stay pending. Records for unauthenticated clients are rate limited unless `last` is true,
+// counts stay pending. The records are rate limited unless `last` is true,
 // which marks the final flush before shutdown.
 func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	store := g.node.Store()
@@ -265,7 +265,7 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	byPrincipal := make(map[string][]pendingCount)
 	for _, c := range g.throttle.drain(g.limiter) {
 		anonymous := c.principal == anonymousText
-		if keys == nil && (!anonymous || c.decision != fsm.Failed) || anonymous && !last && !g.limiter.MayAuditAnonymous() {
+		if keys == nil && (!anonymous || c.decision != fsm.Failed) || !last && !g.mayAuditCount(c.principal) {
 			g.throttle.add(c.countKey, c.tally) // keep the count for a later flush
 			continue
 		}
@@ -281,6 +281,13 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 			}
 		}
 	}
+}
+
+func (g *Gate) mayAuditCount(principal string) bool {
+	if principal == anonymousText {
+		return g.limiter.MayAuditAnonymous()
+	}
+	return g.limiter.Principal(principal).MayAuditCount(g.clock())
 }
 
 // recordCounts commits the counts of one principal. If the outcome of the commit is unknown, the

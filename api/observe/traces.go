@@ -19,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
@@ -60,6 +61,9 @@ const (
 func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 	options := []otlptracegrpc.Option{
 		otlptracegrpc.WithEndpoint(cfg.Endpoint), otlptracegrpc.WithTimeout(spansWithin),
+		// The exporter sends one batch at a time, and the collector's response is only a status.
+		otlptracegrpc.WithDialOption(grpc.WithMaxHeaderListSize(16<<10),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<10))),
 		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{
 			Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: spansWithin,
 		}),

@@ -28,9 +28,13 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 		equal(t, fmt.Sprintf("%.30s", rest), raw(t, b, "GET /models"+rest, bearer)[:12], "HTTP/1.1 403")
 	}
 	says(t, raw(t, b, "GET /models/%C3%A4?method=a&payment_method=b&q=_method", bearer), "served")
-	for _, name := range []string{
-		"Script_Name", "X-Script-Name", "Path_Info", "Proxy", "X.Forwarded.Host", "X-Envoy-Original-Path",
-	} {
+	for _, name := range append([]string{
+		"Script_Name", "Path_Info", "X-HTTP-Method-Override", "X-Original-URL", "sudo", "Impersonate_User",
+	}, overrideHeaders...) {
+		says(t, raw(t, b, "GET /models", bearer, name+": evil"), "403 Forbidden")
+	}
+	says(t, raw(t, b, "GET /models", bearer, "OpenAI-Beta: vendor-header"), "vendor-header")
+	for _, name := range []string{"Proxy", "X.Forwarded.Host", "X-Envoy-Original-Path"} {
 		got := raw(t, b, "GET /models", bearer, name+": evil")
 		says(t, got, "served")
 		equal(t, name+" reaches the server", strings.Contains(got, "evil"), false)

@@ -26,6 +26,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const (
@@ -48,12 +49,20 @@ var (
 		"X-Goog-Api-Key",
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
-	// overrideHeaders are the prefixes of headers that make some servers use another host, path,
-	// method or character set.
+	// forwardingHeaders are the prefixes of headers that are removed because they describe another
+	// proxy, or would change the encoding of the response in which the API key is masked.
+	forwardingHeaders = []string{
+		"Forwarded", "X-Forwarded-", "X-Host", "X-Real-Ip", "Proxy", "X-Envoy-", "Accept-Charset", "Request-Range",
+	}
+	// overrideHeaders are the prefixes of headers that make some servers use another method, path or
+	// user. A request with one is rejected: without the header it would do something else than the
+	// job asked for.
 	overrideHeaders = []string{
-		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip",
-		"Accept-Charset", "Request-Range",
-		"Proxy", "Script-Name", "X-Script-Name", "Path-Info", "X-Envoy-",
+		"X-Http-", "X-Method-", "X-Original-", "X-Rewrite-", "Script-Name", "X-Script-Name", "Path-Info",
+		"Sudo", "Impersonate-", "X-Impersonate", "As-User", "X-As-User", "On-Behalf-Of", "X-On-Behalf-Of",
+		"Remote-User", "X-Remote-User", "X-Remote-Group", "X-Webauth-", "Es-Security-Runas-User",
+		"Opendistro-Security-Impersonate-As", "Dropbox-Api-Select-", "X-Redmine-Switch-User", "Mscrmcallerid",
+		"Callerobjectid",
 	}
 
 	passPrefix     = regexp.MustCompile(`^[A-Za-z0-9_-]{0,32}$`)
@@ -69,7 +78,7 @@ type httpAPI struct {
 	keyFields    []string
 	checkPath    string
 	ranges       bool
-	transport    *http.Transport
+	transport    *outbound.Transport
 }
 
 // httpRule allows an HTTP method on a path. The method "*" matches any method. In the path, "*"
@@ -92,12 +101,7 @@ func newHTTP(o *options) Protocol {
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
 		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
 		// leave Proxy unset, so that HTTPS_PROXY cannot send the API key to another host
-		transport: &http.Transport{
-			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config,
-			TLSHandshakeTimeout: loginTimeout,
-			ForceAttemptHTTP2:   true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
-			MaxResponseHeaderBytes: 256 << 10,
-		},
+		transport: outbound.New(outbound.Config{TLS: config, Relay: true, KeepAlive: true}),
 	}
 	if name, ok := strings.CutPrefix(h.auth, "header:"); ok && httpguts.ValidHeaderFieldName(name) {
 		h.header = http.CanonicalHeaderKey(name)
@@ -276,6 +280,12 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusForbidden, fmt.Errorf(
 			"the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
 	}
+	for name := range r.Header {
+		if plain := normalizeHeader(name); plain != normalizeHeader(h.header) && hasPrefix(plain, overrideHeaders) {
+			return http.StatusForbidden, fmt.Errorf(
+				"the header %.64s can override the method, the path or the user: send the request without it", name)
+		}
+	}
 	target, err := url.Parse(h.base.String() + path)
 	if err != nil {
 		return http.StatusBadRequest, errors.New("the path is malformed")
@@ -341,17 +351,26 @@ func (h *httpAPI) stripHeaders(header http.Header) {
 		header.Del(strings.TrimSpace(name))
 	}
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
-		plain := http.CanonicalHeaderKey(strings.Map(func(r rune) rune {
-			if unicode.IsLetter(r) || unicode.IsDigit(r) {
-				return r
-			}
-			return '-' // CGI and WSGI servers treat all non-alphanumeric characters in a header name as equal
-		}, name))
+		plain := normalizeHeader(name)
 		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) ||
 			slices.Contains(credentialHeaders, plain) ||
-			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") ||
-			slices.ContainsFunc(overrideHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
+			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") || hasPrefix(plain, forwardingHeaders)
 	})
+}
+
+// normalizeHeader returns the canonical form of a header name, with a hyphen for each character
+// that is not alphanumeric. CGI and WSGI servers treat all such characters as equal.
+func normalizeHeader(name string) string {
+	return http.CanonicalHeaderKey(strings.Map(func(r rune) rune {
+		if unicode.IsLetter(r) || unicode.IsDigit(r) {
+			return r
+		}
+		return '-'
+	}, name))
+}
+
+func hasPrefix(s string, prefixes []string) bool {
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
 }
 
 func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {

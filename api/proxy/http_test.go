@@ -144,7 +144,7 @@ func TestHTTPDestination(t *testing.T) {
 	}
 	got := raw(t, b, "GET /"+pass+"/models/refs%2Fpr", "Authorization: evil", "X-Own: evil", "X_Api_Key: evil",
 		"Cookie: evil", "Connection: X-Own",
-		"X-Forwarded-Host: evil", "X-HTTP-Method-Override: evil", "X-Original-URL: /evil", "Referer: "+b.url)
+		"X-Forwarded-Host: evil", "Referer: "+b.url)
 	says(t, got, "/v1/models/refs%2Fpr")
 	says(t, got, "/"+pass+"/models?page=2>")
 

@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -23,9 +24,12 @@ type Config struct {
 	Principal limit.Rate // requests per principal
 	Self      limit.Rate // requests per principal for actions that need no permission
 	// denials per principal that get their own audit record; further denials are only counted
-	Denials   limit.Rate
-	Logins    limit.Rate          // successful logins and job starts per principal
-	Anonymous limit.LimiterConfig // unauthenticated requests, including failed logins
+	Denials limit.Rate
+	// Unprivileged limits the audit records of a principal that has no role and has not used a
+	// permission for an hour. It applies in addition to Self and Denials.
+	Unprivileged limit.Rate
+	Logins       limit.Rate          // successful logins and job starts per principal
+	Anonymous    limit.LimiterConfig // unauthenticated requests, including failed logins
 }
 
 // WithDefaults returns c with each zero value replaced by its default.
@@ -33,6 +37,7 @@ func (c Config) WithDefaults() Config {
 	c.Principal = cmp.Or(c.Principal, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
 	c.Self = cmp.Or(c.Self, limit.Rate{Every: 100 * time.Millisecond, Burst: 50})
 	c.Denials = cmp.Or(c.Denials, limit.Rate{Every: 200 * time.Millisecond, Burst: 50})
+	c.Unprivileged = cmp.Or(c.Unprivileged, limit.Rate{Every: 10 * time.Second, Burst: 5000})
 	c.Logins.Every = cmp.Or(c.Logins.Every, 10*time.Millisecond)
 	c.Logins.Burst = cmp.Or(c.Logins.Burst, 20_000)
 	c.Anonymous.Address = cmp.Or(c.Anonymous.Address, limit.Rate{Every: 100 * time.Millisecond, Burst: 60})
@@ -158,6 +163,10 @@ func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 // Principal holds the rate limits of one user or workload. All its tokens share them.
 type Principal struct {
 	requests, self, denials, logins *rate.Limiter
+	// Two buckets of Config.Unprivileged: for the records of single calls, and for records that
+	// count rejected calls. With one bucket, the calls would leave no token for the counts.
+	records, counts *rate.Limiter
+	privilegedUntil atomic.Int64 // Unix time in seconds until which these two do not apply
 
 	mu        sync.Mutex
 	lastRetry time.Time // the latest retry time that was given to a rate-limited login
@@ -174,7 +183,8 @@ func (l *Limiter) Principal(name string) *Principal {
 		}
 		p = &Principal{
 			requests: l.config.Principal.Limiter(), self: l.config.Self.Limiter(), denials: l.config.Denials.Limiter(),
-			logins: l.config.Logins.Limiter(),
+			logins:  l.config.Logins.Limiter(),
+			records: l.config.Unprivileged.Limiter(), counts: l.config.Unprivileged.Limiter(),
 		}
 		l.principals[name] = p
 	}
@@ -186,16 +196,39 @@ func (p *Principal) AllowRequest(now time.Time) error { return take(p.requests, 
 
 // AllowSelfService counts a request that needs no permission against a separate, stricter rate
 // limit. Without that limit, even a principal that has no role could flood the audit log.
-func (p *Principal) AllowSelfService(now time.Time) error { return take(p.self, now) }
+func (p *Principal) AllowSelfService(now time.Time) error { return p.allowRecords(p.self, now, 1) }
 
 // AllowDenial counts the n audit records of a denied or failed call against the principal's rate
 // limit. If it returns an error, the caller must not write those records, and only counts the call.
-func (p *Principal) AllowDenial(now time.Time, n int) error {
-	if err := take(p.denials, now); err != nil {
-		return err
+func (p *Principal) AllowDenial(now time.Time, n int) error { return p.allowRecords(p.denials, now, n) }
+
+// MayAuditCount reports whether another record that counts the principal's rejected calls may be
+// written now.
+func (p *Principal) MayAuditCount(now time.Time) bool {
+	return p.isPrivileged(now) || p.counts.AllowN(now, 1)
+}
+
+// MarkPrivileged exempts the principal from Config.Unprivileged for an hour. Call it when the
+// principal has a role or uses a permission: it can then write many more records anyway, and its
+// jobs may need many renewals and logouts.
+func (p *Principal) MarkPrivileged(now time.Time) { p.privilegedUntil.Store(now.Add(time.Hour).Unix()) }
+
+func (p *Principal) isPrivileged(now time.Time) bool { return now.Unix() < p.privilegedUntil.Load() }
+
+// allowRecords charges n audit records to a bucket, and to p.records if that applies. One token is
+// enough; the rest becomes a debt.
+func (p *Principal) allowRecords(bucket *rate.Limiter, now time.Time, n int) error {
+	buckets := []*rate.Limiter{bucket, p.records}
+	if p.isPrivileged(now) {
+		buckets = buckets[:1]
 	}
-	for range n - 1 {
-		p.denials.ReserveN(now, 1)
+	for _, b := range buckets {
+		if err := take(b, now); err != nil {
+			return err
+		}
+		for range n - 1 {
+			b.ReserveN(now, 1)
+		}
 	}
 	return nil
 }

@@ -88,7 +88,10 @@ type admission struct {
 	finished  bool          // the handler has returned
 }
 
-type admissionKey struct{}
+type admissionKey = request.AdmissionKey
+
+// Abort implements request.Admission.
+func (a *admission) Abort(why string) { a.stop(why)() }
 
 func admissionOf(ctx context.Context) (*admission, bool) {
 	a, ok := ctx.Value(admissionKey{}).(*admission)

@@ -62,10 +62,12 @@ func (s *Server) awaitLeader(ctx context.Context) {
 			return
 		}
 		if limit == nil {
-			if s.waits.TryAcquire() != nil {
+			select {
+			case s.waits <- struct{}{}:
+				defer func() { <-s.waits }()
+			default:
 				return
 			}
-			defer s.waits.Release()
 			wait := s.limits.Wait
 			if end, ok := ctx.Deadline(); ok {
 				wait = min(wait, time.Until(end)-deadlineMargin)

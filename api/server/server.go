@@ -83,7 +83,7 @@ type Server struct {
 	log             *slog.Logger
 	gate            *gate.Gate
 	federation      *federation.Federation
-	waits           request.Semaphore // limits the number of calls that wait for a leader
+	waits           chan struct{} // limits the number of calls that wait for a leader
 	metrics         *metrics
 	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
@@ -130,7 +130,7 @@ func New(c Config) *Server {
 	log := c.Logger.With("component", "api")
 	s := &Server{
 		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
-		waits:                   make(request.Semaphore, c.Limits.Waits),
+		waits:                   make(chan struct{}, c.Limits.Waits),
 		knownNetworks:           limit.NewKnownNetworks(nil),
 		incoming:                limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4),
 		unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),

@@ -52,6 +52,23 @@ func (h TestHooks) Methods() (names []string) {
 	return names
 }
 
+// Streams returns the full names of all streaming methods, also of health checks and reflection.
+func (h TestHooks) Streams() (names []string) {
+	for service, info := range h.s.grpc.GetServiceInfo() {
+		for _, m := range info.Methods {
+			if m.IsServerStream || m.IsClientStream {
+				names = append(names, "/"+service+"/"+m.Name)
+			}
+		}
+	}
+	return names
+}
+
+// UnauthenticatedSlots returns the number of slots that unauthenticated calls and health checks hold.
+func (h TestHooks) UnauthenticatedSlots() int {
+	return h.s.unauthenticated.calls.Used() + h.s.unauthenticated.health.Used()
+}
+
 // InvokeAsPage calls a unary method as the web UI would. It can also call methods that the web UI
 // does not expose.
 func (h TestHooks) InvokeAsPage(

@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // maxBodyBytes is the maximum body size of requests and responses. The limit is low because Loki
@@ -33,7 +35,7 @@ type httpsSender struct {
 	*endpoint
 	protocol  httpsProtocol
 	header    http.Header
-	transport *http.Transport // used without an http.Client, so that redirects are not followed
+	transport *outbound.Transport
 }
 
 // NewHTTPS returns a sender that posts JSON lines. Its options are url, ca, cert and user.
@@ -69,10 +71,7 @@ func (h *httpsSender) configure(s Settings, protocol httpsProtocol) (err error) 
 		h.url.Path = protocol.path
 	}
 	h.protocol, h.header = protocol, http.Header{"Content-Type": {protocol.contentType}, "User-Agent": {"hizo"}}
-	h.transport = &http.Transport{
-		DialContext: h.dial, TLSClientConfig: h.tls, MaxResponseHeaderBytes: 16 << 10,
-		TLSHandshakeTimeout: networkTimeout, IdleConnTimeout: networkTimeout,
-	}
+	h.transport = outbound.New(outbound.Config{TLS: h.tls, Dial: h.dial, KeepAlive: true, MaxBody: maxBodyBytes})
 	return nil
 }
 
@@ -127,7 +126,10 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 		return httpsResponse{}, err
 	}
 	defer response.Body.Close()
-	body, err = io.ReadAll(io.LimitReader(response.Body, maxBodyBytes))
+	body, err = io.ReadAll(response.Body)
+	if errors.Is(err, outbound.ErrTooLarge) {
+		err = nil // most protocols need only the status, and the others reject a truncated body
+	}
 	return httpsResponse{response.StatusCode, body}, err
 }
 

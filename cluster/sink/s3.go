@@ -27,6 +27,7 @@ import (
 
 	"github.com/hizo/hizo/cluster/backup/s3"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // selfTestLock is how long the self-test's object is locked. It must exceed the 15 minutes of clock
@@ -36,7 +37,7 @@ const selfTestLock = 20 * time.Minute
 // bucket stores objects in an S3-compatible store.
 type bucket struct {
 	client    *minio.Core
-	transport *http.Transport
+	transport *outbound.Transport
 	name      string
 	prefix    string
 	lockFor   time.Duration // object lock duration; 0 if objects are not locked
@@ -71,16 +72,17 @@ func NewS3(s Settings) (Sender, error) {
 		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
 	}
-	b.transport = &http.Transport{
-		DialContext: s.Dial, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}, DisableCompression: true,
-		TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: time.Minute, IdleConnTimeout: time.Minute,
-	}
+	secure := &tls.Config{MinVersion: tls.VersionTLS12}
 	if ca := options["ca"]; ca != "" {
-		b.transport.TLSClientConfig.RootCAs = x509.NewCertPool()
-		if !b.transport.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(ca)) {
+		secure.RootCAs = x509.NewCertPool()
+		if !secure.RootCAs.AppendCertsFromPEM([]byte(ca)) {
 			return nil, errors.New("option ca holds no certificate: write ca=@FILE")
 		}
 	}
+	b.transport = outbound.New(outbound.Config{
+		TLS: secure, Dial: s.Dial, KeepAlive: true, HeaderTimeout: time.Minute, MaxBody: 64 << 10,
+		IsDownload: s3.IsGetObject,
+	})
 	config := &minio.Options{
 		Secure: true, Region: cmp.Or(options["region"], "us-east-1"), BucketLookup: minio.BucketLookupPath,
 		Transport: b.transport, MaxRetries: 1,
@@ -202,7 +204,7 @@ func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objec
 		return lock, &url.Error{Op: "Get", URL: signed.Host, Err: err}
 	}
 	defer response.Body.Close()
-	err = xml.NewDecoder(io.LimitReader(response.Body, 64<<10)).Decode(&lock)
+	err = xml.NewDecoder(response.Body).Decode(&lock)
 	if response.StatusCode != http.StatusOK {
 		err = minio.ErrorResponse{StatusCode: response.StatusCode, Code: lock.Code}
 	}

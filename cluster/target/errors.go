@@ -9,6 +9,8 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Step names a kind of target and a rotation step, such as "postgresql" and "apply". Its methods
@@ -40,6 +42,10 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return s.Transient(ctx.Err(), "%s does not respond in time", a)
+	case errors.Is(err, outbound.ErrTooLarge):
+		return s.Transient(nil, "%s: %v", a, outbound.ErrTooLarge)
+	case errors.Is(err, outbound.ErrBusy):
+		return s.Transient(nil, "%s: %v", a, outbound.ErrBusy)
 	case errors.As(err, &unknown), errors.As(err, &host), errors.As(err, &invalid), errors.As(err, &cert):
 		return s.Transient(nil,
 			"the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)

@@ -7,12 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Users who configure a rotation choose where a node sends requests. A node can reach addresses
@@ -115,16 +116,23 @@ func (g Guard) CheckURL(u *url.URL) error {
 	return nil
 }
 
-// Transport returns an HTTP transport that connects only to addresses that the guard allows. It
-// uses no proxy, HTTP/2 or keep-alive, and limits the size of headers. If roots is nil, it trusts
-// the system's CAs.
-func (g Guard) Transport(roots *x509.CertPool, serverName string) *http.Transport {
-	dialer := &net.Dialer{Timeout: 10 * time.Second, ControlContext: g.Control}
-	return &http.Transport{
-		Proxy: nil, DialContext: dialer.DialContext, DisableKeepAlives: true, DisableCompression: true,
-		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots, ServerName: serverName},
-		TLSHandshakeTimeout: 10 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+// Transport returns an HTTP transport that connects only to addresses that the guard allows. If
+// roots is nil, it trusts the system's CAs.
+func (g Guard) Transport(roots *x509.CertPool, serverName string) *outbound.Transport {
+	return outbound.New(outbound.Config{
+		TLS:  &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots, ServerName: serverName},
+		Dial: (&net.Dialer{ControlContext: g.Control}).DialContext, MaxBody: 256 << 10,
+	})
+}
+
+// DialDatabase connects to a database server for one step. The server may send 4 MiB in all, which
+// bounds the rows that a driver collects.
+func DialDatabase(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
 	}
+	return outbound.LimitConn(conn, 4<<20), nil
 }
 
 // HTTPError describes a failed request to the given URL, without including any text that the server

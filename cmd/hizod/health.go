@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 type healthCmd struct {
@@ -61,14 +62,12 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 	if err != nil {
 		return "", err
 	}
-	// Ignore proxy settings in the environment, because the node is on this machine.
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	response, err := client.Do(req)
+	response, err := outbound.New(outbound.Config{MaxBody: maxHealthResponse}).RoundTrip(req)
 	if err != nil {
 		return "", fmt.Errorf("the node is unreachable: %w", err)
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(response.Body, maxHealthResponse))
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return "", fmt.Errorf("the node's response is incomplete: %w", err)
 	}

@@ -1,5 +1,5 @@
-// Command importrule checks the layout of this repository: the direction of imports, and the size
-// of packages. The rules are in rule.go.
+// Command importrule checks the layout of this repository: the direction of imports, the size of
+// packages, and that all outgoing HTTP uses one transport. The rules are in rule.go.
 //
 //	importrule ROOT
 //
@@ -90,7 +90,7 @@ func checkFile(root, path string, sizes map[string]size, imports map[string][]st
 		return nil, err
 	}
 	set := token.NewFileSet()
-	file, err := parser.ParseFile(set, path, source, parser.ImportsOnly|parser.ParseComments)
+	file, err := parser.ParseFile(set, path, source, parser.SkipObjectResolution|parser.ParseComments)
 	if err != nil {
 		return nil, err
 	}
@@ -104,6 +104,12 @@ func checkFile(root, path string, sizes map[string]size, imports map[string][]st
 		sizes[dir] = size{sizes[dir].lines + bytes.Count(source, []byte("\n")), sizes[dir].files + 1}
 	}
 	var violations []string
+	if !test {
+		for _, at := range httpViolations(dir, file) {
+			violations = append(violations, fmt.Sprintf("%s:%d: outgoing HTTP must use %s",
+				filepath.ToSlash(relative), set.Position(at).Line, outbound))
+		}
+	}
 	for _, spec := range file.Imports {
 		target, err := strconv.Unquote(spec.Path.Value)
 		if err != nil {

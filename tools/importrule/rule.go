@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"go/ast"
+	"go/token"
 	"path"
 	"slices"
 	"strings"
@@ -111,6 +113,71 @@ func violation(dir string, test bool, imported string) string {
 		}
 	}
 	return ""
+}
+
+// outbound is the only package of the product that may build an HTTP client. It limits the size of
+// responses and the number of concurrent requests.
+const outbound = "transport/outbound"
+
+const minio = "github.com/minio/minio-go/v7"
+
+// httpClients lists, by import path, the names that give an HTTP client without those limits. A nil
+// list stands for all names of the package.
+var httpClients = map[string][]string{
+	"net/http": {
+		"Client", "Transport", "DefaultClient", "DefaultTransport", "Get", "Head", "Post", "PostForm",
+	},
+	"net/http/httputil":                         {"ReverseProxy", "NewSingleHostReverseProxy"},
+	"golang.org/x/net/http2":                    {"Transport"},
+	minio:                                       {"DefaultTransport"},
+	"github.com/coreos/go-oidc/v3/oidc":         {"NewProvider", "NewRemoteKeySet"},
+	"golang.org/x/oauth2":                       nil,
+	"github.com/spiffe/go-spiffe/v2/federation": nil,
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp": nil,
+}
+
+// httpViolations returns the places where a non-test file in dir uses one of httpClients, or
+// configures the S3 client without a transport.
+func httpViolations(dir string, file *ast.File) (found []token.Pos) {
+	if dir == outbound || within(dir, "chaos") || isTestKit(dir) {
+		return nil
+	}
+	paths := map[string]string{} // import paths by the name under which the file uses them
+	for _, spec := range file.Imports {
+		imported := strings.Trim(spec.Path.Value, `"`)
+		name := path.Base(strings.TrimSuffix(imported, "-go/v7"))
+		if spec.Name != nil {
+			name = spec.Name.Name
+		}
+		paths[name] = imported
+		if names, listed := httpClients[imported]; listed && (names == nil || name == ".") {
+			found = append(found, spec.Pos())
+		}
+	}
+	resolve := func(n ast.Node) (imported, name string) {
+		if s, ok := n.(*ast.SelectorExpr); ok {
+			if x, ok := s.X.(*ast.Ident); ok {
+				return paths[x.Name], s.Sel.Name
+			}
+		}
+		return "", ""
+	}
+	ast.Inspect(file, func(n ast.Node) bool {
+		if imported, name := resolve(n); slices.Contains(httpClients[imported], name) {
+			found = append(found, n.Pos())
+		}
+		if literal, ok := n.(*ast.CompositeLit); ok {
+			if imported, name := resolve(literal.Type); imported == minio && name == "Options" &&
+				!slices.ContainsFunc(literal.Elts, func(e ast.Expr) bool {
+					field, ok := e.(*ast.KeyValueExpr)
+					return ok && fmt.Sprint(field.Key) == "Transport"
+				}) {
+				found = append(found, n.Pos())
+			}
+		}
+		return true
+	})
+	return found
 }
 
 // Size limits for a package, not counting tests and generated code.

@@ -153,3 +153,26 @@ func TestClientDoesNotLinkPrometheus(t *testing.T) {
 		t.Errorf("got %q, %v; want one violation in cluster/audit", violations, err)
 	}
 }
+
+func TestOutgoingHTTPUsesOneTransport(t *testing.T) {
+	const own = `import "net/http"; var _ = &http.Transport{}`
+	for _, c := range []struct {
+		file, source string
+		violations   int
+	}{
+		{"api/a.go", own, 1},
+		{"api/a.go", `import web "net/http"; func f() { web.Get(""); _ = new(web.Client) }`, 2},
+		{"api/a.go", `import . "net/http"`, 1},
+		{"api/a.go", `import "golang.org/x/oauth2"`, 1},
+		{"api/a.go", `import "` + minio + `"; var _ = minio.Options{Secure: true}`, 1},
+		{"api/a.go", `import "` + minio + `"; var _ = minio.Options{Transport: t}`, 0},
+		{"api/a.go", `import "net/http"; var _ http.Handler`, 0},
+		{"api/a_test.go", own, 0},
+		{outbound + "/a.go", own, 0},
+	} {
+		got, _, err := check(tree(t, map[string]string{c.file: "package x; " + c.source}))
+		if err != nil || len(got) != c.violations {
+			t.Errorf("%s with %s: %q, %v", c.file, c.source, got, err)
+		}
+	}
+}

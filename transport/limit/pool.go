@@ -107,6 +107,13 @@ func (p *Pool) Used() int {
 	return p.root.used
 }
 
+// UsedBy returns the capacity that a principal, or the outermost network of a client, holds.
+func (p *Pool) UsedBy(who Client) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.root.members[who[0]].inUse()
+}
+
 // Release returns the slot to its pool. It may be called more than once, and on a nil Slot.
 func (p *Slot) Release() {
 	if p == nil {

@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Limits on key fetches, per issuer. They stop an attacker from flooding an issuer with fetches by
@@ -78,9 +80,9 @@ func (f *Fetcher) start(fetch func()) bool {
 
 // remote caches the keys that an issuer publishes at a URL.
 type remote struct {
-	conf    Config
-	fetcher *Fetcher
-	client  *http.Client
+	conf      Config
+	fetcher   *Fetcher
+	transport *outbound.Transport
 
 	mu           sync.Mutex
 	keys         keySet
@@ -104,21 +106,9 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 	if !c.Local {
 		dialer.Control = denyLocalAddr
 	}
-	return &remote{conf: c, fetcher: f, client: &http.Client{
-		Timeout: fetchTimeout,
-		Transport: &http.Transport{
-			// Do not use an HTTP proxy. The proxy would resolve host names and so bypass the
-			// address check in denyLocalAddr.
-			DialContext: dialer.DialContext, TLSClientConfig: conf, ForceAttemptHTTP2: true, DisableKeepAlives: true,
-			TLSHandshakeTimeout: fetchTimeout, ResponseHeaderTimeout: fetchTimeout, MaxResponseHeaderBytes: 16 << 10,
-		},
-		CheckRedirect: func(req *http.Request, via []*http.Request) error {
-			if len(via) > maxRedirects || req.URL.Scheme != "https" || req.URL.Host != via[0].URL.Host {
-				return errRedirect
-			}
-			return nil
-		},
-	}}, nil
+	return &remote{conf: c, fetcher: f, transport: outbound.New(outbound.Config{
+		TLS: conf, Dial: dialer.DialContext, MaxBody: MaxKeySet,
+	})}, nil
 }
 
 var (
@@ -265,7 +255,7 @@ func (r *remote) fetch(now time.Time) bool {
 // reasonOf describes a fetch error. The description is safe to log, because it contains no text
 // from the remote server.
 func reasonOf(err error) string {
-	for _, known := range []error{errRedirect, errLocal, errResponse} {
+	for _, known := range []error{errRedirect, errLocal, errResponse, outbound.ErrBusy} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}
@@ -324,23 +314,27 @@ func (r *remote) get(ctx context.Context, from, accept string) ([]byte, error) {
 	if err != nil {
 		return nil, errResponse
 	}
-	req := (&http.Request{
-		Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {accept}},
-	}).WithContext(ctx)
-	resp, err := r.client.Do(req)
-	if err != nil {
-		return nil, err
+	host := u.Host
+	for range 1 + maxRedirects {
+		req := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{"Accept": {accept}}}
+		resp, err := r.transport.RoundTrip(req.WithContext(ctx))
+		if err != nil {
+			return nil, err
+		}
+		if resp.StatusCode == http.StatusOK {
+			data, err := io.ReadAll(resp.Body)
+			if _ = resp.Body.Close(); errors.Is(err, outbound.ErrTooLarge) {
+				return nil, errResponse
+			}
+			return data, err
+		}
+		_ = resp.Body.Close()
+		if u, err = resp.Location(); err != nil || resp.StatusCode/100 != 3 {
+			return nil, statusError(resp.StatusCode)
+		}
+		if u.Scheme != "https" || u.Host != host {
+			break
+		}
 	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return nil, statusError(resp.StatusCode)
-	}
-	data, err := io.ReadAll(io.LimitReader(resp.Body, MaxKeySet+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(data) > MaxKeySet {
-		return nil, errResponse
-	}
-	return data, nil
+	return nil, errRedirect
 }

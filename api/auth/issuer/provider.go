@@ -207,12 +207,12 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 	if password != "" && !inForm {
 		req.SetBasicAuth(url.QueryEscape(p.conf.ClientID), url.QueryEscape(password))
 	}
-	resp, err := p.remote.client.Transport.RoundTrip(req)
+	resp, err := p.remote.transport.RoundTrip(req)
 	if err != nil {
 		return reject(Unavailable)
 	}
 	defer resp.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIDToken))
+	data, err := io.ReadAll(resp.Body)
 	defer clear(data)
 	switch {
 	case err != nil || resp.StatusCode >= http.StatusInternalServerError:

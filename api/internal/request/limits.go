@@ -30,6 +30,9 @@ type Limits struct {
 	// that each queue admits at a time. The default is 16 per CPU, and at least 32.
 	Turns int
 	Tails int // maximum number of open streams that tail or export the audit log
+	// Probes limits the running calls that contact another server on demand: sink tests, dry runs of
+	// rotations, checks of the SSO provider and backup listings. One principal may use a quarter.
+	Probes int
 	// maximum number of calls that wait for a leader; further calls are rejected immediately
 	Waits int
 	Wait  time.Duration // how long a call waits for a leader
@@ -91,6 +94,7 @@ var defaultLimits = Limits{
 	Streams:   128,
 	Handshake: 5 * time.Second,
 	Tails:     64,
+	Probes:    16,
 	Waits:     4096,
 	Wait:      time.Second,
 
@@ -153,6 +157,7 @@ func (l Limits) WithDefaults() Limits {
 	l.Streams = cmp.Or(l.Streams, d.Streams)
 	l.Handshake = cmp.Or(l.Handshake, d.Handshake)
 	l.Tails = cmp.Or(l.Tails, d.Tails)
+	l.Probes = cmp.Or(l.Probes, d.Probes)
 	l.Waits = cmp.Or(l.Waits, d.Waits)
 	l.Wait = cmp.Or(l.Wait, d.Wait)
 	l.OpenStreams = cmp.Or(l.OpenStreams, d.OpenStreams)

@@ -43,15 +43,16 @@ func (c *chunkWriter) flush() error {
 // Export streams the audit log in the format of docs/audit-format.md. Encrypted fields stay
 // encrypted.
 func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingServer[hizov1.ExportChunk]) error {
-	if err := s.open.TryAcquire(); err != nil {
-		return err
-	}
-	defer s.open.Release()
 	export := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditExport)}}
 	res, err := s.gate.Do(stream.Context(), export)
 	if err != nil {
 		return err
 	}
+	slot, err := s.open.Acquire(stream.Context(), res.Caller.Name, 1)
+	if err != nil {
+		return err
+	}
+	defer slot.Release()
 	from, to := req.GetFrom(), req.GetTo()
 	if to == 0 {
 		newest, ok := res.Store.LatestCheckpoint()

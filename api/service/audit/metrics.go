@@ -9,5 +9,5 @@ import (
 func (s *Service) RegisterMetrics(reg prometheus.Registerer) {
 	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "hizo_audit_tails", Help: "Open tail and export streams of the audit log.",
-	}, func() float64 { return float64(len(s.open)) })
+	}, func() float64 { return float64(s.open.Used()) })
 }

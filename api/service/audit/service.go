@@ -41,8 +41,8 @@ type Service struct {
 	sinks  *sink.Engine
 	limits *request.Limits
 	log    *slog.Logger
-	ctx    context.Context   // canceled when the server shuts down
-	open   request.Semaphore // limits concurrent tails and exports
+	ctx    context.Context // canceled when the server shuts down
+	open   request.Slots   // limits concurrent tails and exports
 }
 
 // New returns the service.
@@ -53,7 +53,7 @@ func New(c Config) *Service {
 		log:    c.Logger,
 		ctx:    c.Context,
 		sinks:  c.Sinks,
-		open:   make(request.Semaphore, c.Limits.Tails),
+		open:   request.NewSlots(c.Limits.Tails, c.Limits.Tails, "too many streams of the audit log are open"),
 	}
 }
 
@@ -92,16 +92,17 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 // Tail streams existing audit records. If the request's `follow` field is true, it then streams new
 // records as they are written. It rechecks the caller's permissions before it sends each batch.
 func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServer[hizov1.AuditRecord]) error {
-	if err := s.open.TryAcquire(); err != nil {
-		return err
-	}
-	defer s.open.Release()
 	ctx := stream.Context()
 	tail := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)}, Detail: "tail"}
 	res, err := s.gate.Do(ctx, tail)
 	if err != nil {
 		return err
 	}
+	slot, err := s.open.Acquire(ctx, res.Caller.Name, 1)
+	if err != nil {
+		return err
+	}
+	defer slot.Release()
 	next, size := req.GetFrom(), res.Store.AuditSize()
 	if last := uint64(req.GetLast()); next == 0 && (last > 0 || req.GetFollow()) {
 		next = size - min(size, last)
@@ -168,7 +169,7 @@ func (s *Service) prove(
 	if !ok || newest.Size <= req.GetSequence() {
 		return nil, apierror.NotFound("no checkpoint covers record %d yet (%d records are signed): try again in a few seconds", req.GetSequence(), newest.Size)
 	}
-	leaf, path, err := s.proveInclusion(ctx, res.Store, req.GetSequence(), newest.Size)
+	leaf, path, err := s.proveInclusion(ctx, res, req.GetSequence(), newest.Size)
 	if err != nil {
 		return nil, err
 	}
@@ -190,18 +191,20 @@ func (s *Service) prove(
 // proveInclusion returns an audit record's Merkle tree leaf and its inclusion proof. A pruned
 // record is read from the archive, which is expensive.
 func (s *Service) proveInclusion(
-	ctx context.Context, store *fsm.Store, seq, size uint64,
+	ctx context.Context, res *gate.Result, seq, size uint64,
 ) (leaf []byte, path tlog.RecordProof, err error) {
+	store := res.Store
 	if leaf, err = store.AuditLeaf(seq); err == nil {
 		path, err = store.ProveRecord(seq, size)
 	}
 	if !errors.Is(err, fsm.ErrPruned) {
 		return leaf, path, err
 	}
-	if err := s.open.TryAcquire(); err != nil {
+	slot, err := s.open.Acquire(ctx, res.Caller.Name, 1)
+	if err != nil {
 		return nil, nil, err
 	}
-	defer s.open.Release()
+	defer slot.Release()
 	if leaf, path, err = s.sinks.ProveArchived(ctx, seq, size); err != nil {
 		return nil, nil, prunedError(store, seq,
 			err.Error()+"; `hizo audit verify OBJECT` proves the records of an object offline")

@@ -28,7 +28,8 @@ type Scheduler interface {
 type Config struct {
 	Gate      *gate.Gate
 	Limits    *request.Limits
-	Scheduler Scheduler // nil if no backup destination is configured
+	Probes    request.Slots // limits the calls that contact another server on demand
+	Scheduler Scheduler     // nil if no backup destination is configured
 }
 
 // Service implements hizov1.BackupServiceServer.
@@ -36,12 +37,13 @@ type Service struct {
 	hizov1.UnimplementedBackupServiceServer
 	gate    *gate.Gate
 	limits  *request.Limits
+	probes  request.Slots
 	backups Scheduler // nil if no backup destination is configured
 }
 
 // New returns the service.
 func New(c Config) *Service {
-	return &Service{gate: c.Gate, limits: c.Limits, backups: c.Scheduler}
+	return &Service{gate: c.Gate, limits: c.Limits, probes: c.Probes, backups: c.Scheduler}
 }
 
 var errNoDestination = apierror.Newf(hizov1.ReasonInvalid,
@@ -50,7 +52,7 @@ var errNoDestination = apierror.Newf(hizov1.ReasonInvalid,
 // CreateBackup creates a backup. One audit record shows who requested the backup, and a second
 // records its completion.
 func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupRequest) (*hizov1.Backup, error) {
-	if err := s.authorize(ctx, policy.BackupCreate); err != nil {
+	if _, err := s.authorize(ctx, policy.BackupCreate); err != nil {
 		return nil, err
 	}
 	made, err := s.backups.Create(ctx)
@@ -67,9 +69,15 @@ func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupReques
 func (s *Service) ListBackups(
 	ctx context.Context, req *hizov1.ListBackupsRequest,
 ) (*hizov1.ListBackupsResponse, error) {
-	if err := s.authorize(ctx, policy.BackupList); err != nil {
+	res, err := s.authorize(ctx, policy.BackupList)
+	if err != nil {
 		return nil, err
 	}
+	slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+	if err != nil {
+		return nil, err
+	}
+	defer slot.Release()
 	list, err := s.backups.List(ctx)
 	if err != nil {
 		return nil, destinationError(err)
@@ -102,10 +110,10 @@ func destinationError(err error) error {
 }
 
 // authorize authorizes and audits a call.
-func (s *Service) authorize(ctx context.Context, action policy.Action) error {
-	_, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}})
+func (s *Service) authorize(ctx context.Context, action policy.Action) (*gate.Result, error) {
+	res, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}})
 	if err == nil && s.backups == nil {
-		return errNoDestination
+		return nil, errNoDestination
 	}
-	return err
+	return res, err
 }

@@ -229,6 +229,11 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 func (s *Service) passwordBody(
 	ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword,
 ) (fsm.Body, error) {
+	if a.IsRetry() {
+		// The gate discards this error and returns the first request's result. Hash nothing: the
+		// limit on password guesses does not count a retry.
+		return nil, apierror.New(hizov1.ReasonSuperseded)
+	}
 	a.DependOn(fsm.ObjUser(p.Name))
 	body := &fsm.UserPut{Update: true, RevokeTokens: true}
 	u, ok := a.Store.User(p.Name)
@@ -259,9 +264,6 @@ type currentPassword struct {
 }
 
 func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.User) error {
-	if a.IsRetry() {
-		return nil // the original request already changed the password, and the retry just returns its result
-	}
 	if len(u.Password) == 0 {
 		// The user has no password yet, so there is nothing to verify. Only SecurityEngineers may
 		// set their own first password, because they could do so through another account anyway.

@@ -28,6 +28,11 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 			case s.engine == nil:
 				return nil, errNoTargets()
 			}
+			slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+			if err != nil {
+				return nil, err
+			}
+			defer slot.Release()
 			found, err := s.engine.DryRun(ctx, s.node, r)
 			out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
 			for _, f := range found.Findings {

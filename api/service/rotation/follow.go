@@ -29,14 +29,15 @@ func (s *Service) Follow(
 		return err
 	}
 	ctx, call := stream.Context(), &gate.Call{Subjects: []gate.Subject{t}, Detail: "follow"}
-	if err := s.follows.TryAcquire(); err != nil {
-		return err
-	}
-	defer s.follows.Release()
 	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return err
 	}
+	slot, err := s.follows.Acquire(ctx, res.Caller.Name, 1)
+	if err != nil {
+		return err
+	}
+	defer slot.Release()
 	var last *hizov1.FollowRotationResponse
 	var sent time.Time
 	for {

@@ -44,7 +44,8 @@ type Config struct {
 	Limits  *request.Limits
 	Context context.Context // canceled when the server shuts down
 	Leader  cluster.Leader
-	Engine  Engine // rotation engine; nil disables secret rotation
+	Engine  Engine        // rotation engine; nil disables secret rotation
+	Probes  request.Slots // limits the calls that contact another server on demand
 }
 
 // Service implements hizov1.RotationServiceServer.
@@ -55,7 +56,8 @@ type Service struct {
 	limits  *request.Limits
 	engine  Engine          // nil if this node has no rotation targets configured
 	ctx     context.Context // canceled when the server shuts down
-	follows request.Semaphore
+	follows request.Slots
+	probes  request.Slots
 }
 
 // New returns the service.
@@ -66,7 +68,8 @@ func New(c Config) *Service {
 		ctx:     c.Context,
 		node:    c.Leader,
 		engine:  c.Engine,
-		follows: make(request.Semaphore, maxFollows),
+		follows: request.NewSlots(maxFollows, maxFollows, "too many streams follow a rotation"),
+		probes:  c.Probes,
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster/sink"
@@ -21,6 +22,7 @@ import (
 type Config struct {
 	Gate   *gate.Gate
 	Engine *sink.Engine
+	Probes request.Slots // limits the calls that contact another server on demand
 }
 
 // Service implements hizov1.SinkServiceServer.
@@ -28,11 +30,12 @@ type Service struct {
 	hizov1.UnimplementedSinkServiceServer
 	gate   *gate.Gate
 	engine *sink.Engine
+	probes request.Slots
 }
 
 // New returns the service.
 func New(c Config) *Service {
-	return &Service{gate: c.Gate, engine: c.Engine}
+	return &Service{gate: c.Gate, engine: c.Engine, probes: c.Probes}
 }
 
 const (
@@ -104,6 +107,11 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 	if err != nil {
 		return nil, err
 	}
+	slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+	if err != nil {
+		return nil, err
+	}
+	defer slot.Release()
 	for record, err := range res.Store.AuditRecords(res.Audit, res.Audit+1) {
 		if err != nil {
 			return nil, err

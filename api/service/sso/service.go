@@ -27,6 +27,7 @@ import (
 type Config struct {
 	Gate          *gate.Gate
 	Limits        *request.Limits
+	Probes        request.Slots // limits the calls that contact another server on demand
 	Federation    *federation.Federation
 	KnownNetworks *limit.KnownNetworks // client networks from which someone has recently logged in
 	Clock         func() time.Time
@@ -38,6 +39,7 @@ type Service struct {
 	hizov1.UnimplementedSSOServiceServer
 	gate        *gate.Gate
 	limits      *request.Limits
+	probes      request.Slots
 	federation  *federation.Federation
 	logins      *sso.Logins
 	redirectURL string // empty if the web UI is disabled
@@ -52,6 +54,7 @@ func New(c Config) *Service {
 	return &Service{
 		gate:        c.Gate,
 		limits:      c.Limits,
+		probes:      c.Probes,
 		federation:  c.Federation,
 		redirectURL: c.RedirectURL,
 		logins:      sso.New(c.KnownNetworks, c.Clock),
@@ -90,6 +93,11 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		if err != nil {
 			return err
 		}
+		slot, err := s.probes.Acquire(ctx, p.By, 1)
+		if err != nil {
+			return err
+		}
+		defer slot.Release()
 		return provider.CheckDiscovery(ctx, p.DeviceCode)
 	})
 	detail := fmt.Sprintf("%s, client %s, device code %t, for SecurityEngineers %t",

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 func TestPendingHeartbeatsAreBounded(t *testing.T) {
@@ -18,25 +19,14 @@ func TestPendingHeartbeatsAreBounded(t *testing.T) {
 }
 
 func TestWatchesAreBoundedInBytes(t *testing.T) {
-	watches := newStreams(4096, 1024)
+	watches := newMemorySlots()
 	for i := range 4096 {
-		_, _ = watches.enter(fmt.Sprint(i/512), 256<<10)
+		_, _ = watches.Acquire(t.Context(), fmt.Sprint(i/1024), 256<<10)
 	}
-	if watches.count() != 768 || watches.by["0"] != 192 {
-		t.Errorf("%d watches of 256 KiB are open, %d of one principal", watches.count(), watches.by["0"])
+	if all, one := watches.Used(), watches.UsedBy(limit.Principal("0")); all != 192<<20 || one != 48<<20 {
+		t.Errorf("watches hold %d bytes, %d of one principal", all, one)
 	}
-}
-
-func TestEndedWatchesLeaveNoEntries(t *testing.T) {
-	watches := newStreams(1, 1)
-	for i := range 10 {
-		leave, err := watches.enter(fmt.Sprint(i), 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		leave()
-	}
-	if len(watches.by) > 0 {
-		t.Errorf("%d principals are left", len(watches.by))
+	if _, err := watches.Acquire(t.Context(), "fifth", 256<<10); err != nil || watches.Used() != 192<<20 {
+		t.Errorf("a fifth principal: %v, %d bytes in all", err, watches.Used())
 	}
 }

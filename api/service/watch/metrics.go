@@ -9,5 +9,5 @@ import (
 func (s *Service) RegisterMetrics(reg prometheus.Registerer) {
 	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "hizo_watchers", Help: "Open watch streams.",
-	}, func() float64 { return float64(s.streams.count()) })
+	}, func() float64 { return float64(s.streams.Used()) })
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Node is the part of *cluster.Node that the service uses.
@@ -48,7 +49,8 @@ type Service struct {
 	limits     *request.Limits
 	log        *slog.Logger
 	ctx        context.Context // canceled when the server shuts down
-	streams    *streams
+	streams    request.Slots   // number of open watches
+	memory     request.Slots   // estimated memory of open watches, in bytes
 	hub        *hub
 	heartbeats heartbeats
 	notes      notes
@@ -63,7 +65,8 @@ func New(c Config) *Service {
 		log:     c.Logger,
 		ctx:     c.Context,
 		node:    c.Node,
-		streams: newStreams(c.Limits.Watchers, c.Limits.WatchersEach),
+		streams: request.NewSlots(c.Limits.Watchers, c.Limits.WatchersEach, tooManyWatches),
+		memory:  newMemorySlots(),
 		hub:     newHub(c.Node.Store()),
 		notes:   notes{of: map[fsm.ConsumerName][]note{}},
 	}
@@ -217,15 +220,19 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	}
 	ctx := stream.Context()
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
-	leave := func() {}
+	var memory, slot *limit.Slot
+	defer func() { memory.Release(); slot.Release() }()
 	// count the stream against the limits once it is authorized
-	open.Body = func(a *gate.Attempt) (fsm.Body, error) {
-		leave()
-		var err error
-		leave, err = s.streams.enter(a.Caller.Name, watchSize(req))
+	open.Body = func(a *gate.Attempt) (_ fsm.Body, err error) {
+		if slot != nil {
+			return nil, nil // an earlier attempt has counted it
+		}
+		memory.Release()
+		if memory, err = s.memory.Acquire(ctx, a.Caller.Name, watchSize(req)); err == nil {
+			slot, err = s.streams.Acquire(ctx, a.Caller.Name, 1)
+		}
 		return nil, err
 	}
-	defer func() { leave() }()
 	var own string
 	if w.pipeline {
 		if len(w.subjects) > 0 {
@@ -499,20 +506,15 @@ func (s *sender) send(m *hizov1.WatchResponse) error {
 	}
 }
 
-// streams limits the open watches per node and per principal.
-type streams struct {
-	all, each int
-
-	mu     sync.Mutex
-	open   int
-	size   int // estimated memory of all open watches, in bytes
-	sizeBy map[string]int
-	by     map[string]int
-}
+const tooManyWatches = "too many watches are open on this node"
 
 // maxWatchBytes limits the memory of all watches on a node. A single principal may use at most a
 // quarter of it.
 const maxWatchBytes = 192 << 20
+
+func newMemorySlots() request.Slots {
+	return request.NewSlots(maxWatchBytes, maxWatchBytes/4, tooManyWatches)
+}
 
 // watchSize estimates the memory of a watch: its stream, and several copies of each path.
 func watchSize(req *hizov1.WatchRequest) int {
@@ -523,44 +525,7 @@ func watchSize(req *hizov1.WatchRequest) int {
 	return size
 }
 
-func newStreams(all, each int) *streams {
-	return &streams{all: all, each: each, by: make(map[string]int), sizeBy: make(map[string]int)}
-}
-
-func (s *streams) count() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.open
-}
-
-func (s *streams) enter(principal string, size int) (leave func(), err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.open >= s.all || s.by[principal] >= s.each || s.size+size > maxWatchBytes ||
-		s.sizeBy[principal]+size > maxWatchBytes/4 {
-		return func() {}, apierror.Newf(hizov1.ReasonOverloaded,
-			"too many watches are open on this node: close one, watch more secrets on one stream, or use another node")
-	}
-	s.open++
-	s.size += size
-	s.sizeBy[principal] += size
-	s.by[principal]++
-	return sync.OnceFunc(func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.open--
-		s.size -= size
-		s.sizeBy[principal] -= size
-		if s.by[principal]--; s.by[principal] == 0 {
-			delete(s.by, principal)
-			delete(s.sizeBy, principal)
-		}
-	}), nil
-}
-
 // OpenWatchesOf returns the number of open watches of one principal on this node.
 func (s *Service) OpenWatchesOf(principal string) int {
-	s.streams.mu.Lock()
-	defer s.streams.mu.Unlock()
-	return s.streams.by[principal]
+	return s.streams.UsedBy(limit.Principal(principal))
 }

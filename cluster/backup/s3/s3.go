@@ -18,12 +18,14 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Config locates the bucket and its credential.
@@ -45,12 +47,18 @@ type Config struct {
 // memory. S3 allows 10,000 parts, so a backup can be up to 160 GiB.
 const partSize = 16 << 20
 
+// Limits on a listing, in bytes. A page has up to 1000 objects with names of up to 1 KiB.
+const (
+	maxPage    = 4 << 20
+	maxListing = 16 << 20 // memory for the entries of all pages
+)
+
 // Bucket is a backup.Destination that stores backups in one bucket.
 type Bucket struct {
 	cfg       Config
 	host      string
 	secure    bool
-	transport *http.Transport
+	transport *outbound.Transport
 }
 
 var _ backup.Destination = (*Bucket)(nil)
@@ -66,22 +74,29 @@ func Open(cfg Config) (*Bucket, error) {
 		return nil, errors.New("s3: a bucket and a file with credentials are needed")
 	}
 	b := &Bucket{cfg: cfg, host: u.Host, secure: u.Scheme == "https"}
-	if b.transport, err = minio.DefaultTransport(b.secure); err != nil {
-		return nil, fmt.Errorf("s3: %w", err)
-	}
-	b.transport.DisableCompression = true
+	secure := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CA != "" {
 		pem, err := os.ReadFile(cfg.CA)
 		if err != nil {
 			return nil, fmt.Errorf("s3 ca: %w", err)
 		}
-		roots := x509.NewCertPool()
-		if !roots.AppendCertsFromPEM(pem) {
+		secure.RootCAs = x509.NewCertPool()
+		if !secure.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("s3 ca: %s holds no certificate", cfg.CA)
 		}
-		b.transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}
+	b.transport = outbound.New(outbound.Config{
+		TLS: secure, Proxy: true, KeepAlive: true, HeaderTimeout: time.Minute, MaxBody: maxPage, IsDownload: IsGetObject,
+	})
 	return b, nil
+}
+
+// IsGetObject reports whether a request of the S3 client downloads an object. All its other GET
+// requests name their operation in the query.
+func IsGetObject(r *http.Request) bool {
+	query := r.URL.Query()
+	query.Del("versionId")
+	return r.Method == http.MethodGet && len(query) == 0
 }
 
 func (b *Bucket) String() string {
@@ -123,7 +138,7 @@ func DescribeError(bucket, what string, err error) error {
 	if r, ok := errors.AsType[minio.ErrorResponse](err); ok {
 		return fmt.Errorf("%s: %s: the store returned %s (HTTP %d)", bucket, what, sanitizeCode(r.Code), r.StatusCode)
 	}
-	if _, ok := errors.AsType[*url.Error](err); ok {
+	if _, ok := errors.AsType[*url.Error](err); ok || errors.Is(err, outbound.ErrTooLarge) {
 		return fmt.Errorf("%s: %s: %w", bucket, what, err)
 	}
 	return fmt.Errorf("%s: %s failed: %T", bucket, what, err)
@@ -230,9 +245,13 @@ func (b *Bucket) List(ctx context.Context) ([]backup.Entry, error) {
 		return nil, err
 	}
 	var out []backup.Entry
-	for o := range c.ListObjects(ctx, b.cfg.Bucket, minio.ListObjectsOptions{Prefix: b.cfg.Prefix}) {
+	size := 0
+	for o := range c.ListObjectsIter(ctx, b.cfg.Bucket, minio.ListObjectsOptions{Prefix: b.cfg.Prefix}) {
 		if o.Err != nil {
 			return nil, b.describeError("list", o.Err)
+		}
+		if size += 64 + len(o.Key); size > maxListing {
+			return nil, fmt.Errorf("%s: list: there are too many objects: give the backups a prefix of their own", b)
 		}
 		name := strings.TrimPrefix(o.Key, b.cfg.Prefix)
 		if strings.HasSuffix(name, backup.Suffix) && !strings.Contains(name, "/") {

@@ -4,13 +4,13 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
 	"time"
 
 	"github.com/go-ldap/ldap/v3"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // session holds an authenticated connection and the last-read state of the account's LDAP entry.
@@ -30,14 +30,6 @@ var (
 	errChanged = errors.New("the entry has changed")
 )
 
-// limitedConn bounds how much a server can make the node read.
-type limitedConn struct {
-	net.Conn
-	limited io.Reader
-}
-
-func (c limitedConn) Read(p []byte) (int, error) { return c.limited.Read(p) }
-
 // connect logs in by a simple bind (RFC 4513, section 5.1.3).
 func (c *call) connect(ctx context.Context, at target.Address, as target.Login) (*session, error) {
 	if !as.IsSet() { // a bind without a password is anonymous, and always succeeds
@@ -51,7 +43,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	case err != nil:
 		return nil, c.Transient(errDown, "%v", err)
 	}
-	var conn net.Conn = limitedConn{raw, io.LimitReader(raw, 256<<10)}
+	conn := outbound.LimitConn(raw, 256<<10)
 	if at.TLS != nil && !c.startTLS {
 		secure := tls.Client(conn, at.TLS)
 		if err := secure.HandshakeContext(ctx); err != nil {

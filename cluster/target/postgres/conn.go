@@ -58,7 +58,7 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
 	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
-	c.MaxProtocolMessageBodyLen = maxMessageBytes
+	c.DialFunc, c.MaxProtocolMessageBodyLen = target.DialDatabase, maxMessageBytes
 	// never send the password itself, and reject a server that skips authentication
 	c.RequireAuth = "scram-sha-256"
 	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // discard notices, which are untrusted text
@@ -176,7 +176,7 @@ func (p *session) exec(ctx context.Context, statements string) error {
 // to another session.
 func (p *session) value(ctx context.Context, query, arg string) (string, bool, error) {
 	response := p.conn.ExecParams(ctx, query, [][]byte{[]byte(arg)}, nil, nil, nil).Read()
-	if response.Err != nil || len(response.Rows) == 0 {
+	if response.Err != nil || len(response.Rows) == 0 || len(response.Rows[0]) == 0 {
 		return "", false, response.Err
 	}
 	return string(response.Rows[0][0]), true, nil

@@ -21,6 +21,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/durable"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A companion is a sidecar process of PgBouncer. It keeps the password hashes (SCRAM verifiers) in
@@ -94,10 +95,7 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 	if at.TLS == nil {
 		r.URL.Scheme = "http"
 	}
-	// Use a Transport without an http.Client, so that no proxy is used and no redirect is followed.
-	response, err := (&http.Transport{
-		TLSClientConfig: at.TLS, DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10,
-	}).RoundTrip(r)
+	response, err := outbound.New(outbound.Config{TLS: at.TLS}).RoundTrip(r)
 	if err != nil {
 		return c.NetworkError(ctx, at, err)
 	}

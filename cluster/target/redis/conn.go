@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -22,14 +23,15 @@ import (
 
 // connection is a Redis connection that lasts for one rotation step or lease operation.
 type connection struct {
-	conn   redis.Conn
+	conn   net.Conn
+	in     *bufio.Reader
 	addr   target.Address
 	remote string // server address as IP:PORT
 	stop   func() bool
 	target.Step
 }
 
-// ioTimeout is the timeout for each read from and write to the server.
+// ioTimeout is the timeout for one command and its reply.
 const ioTimeout = 10 * time.Second
 
 // dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command
@@ -58,11 +60,11 @@ func dial(ctx context.Context, s target.Step, a target.Address) (*connection, er
 		return nil, loginError(ctx, s, a, err, "")
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	return &connection{redis.NewConn(conn, ioTimeout, ioTimeout), a, conn.RemoteAddr().String(), stop, s}, nil
+	return &connection{conn, bufio.NewReader(conn), a, conn.RemoteAddr().String(), stop, s}, nil
 }
 
 func (r *connection) auth(ctx context.Context, l target.Login) error {
-	_, err := r.conn.Do("AUTH", l.Username, string(l.Password.Reveal()))
+	_, err := r.exchange("AUTH", l.Username, string(l.Password.Reveal()))
 	return loginError(ctx, r.Step, r.addr, err, l.Username)
 }
 
@@ -92,7 +94,7 @@ func (r *connection) close() {
 // do runs one command. The `about` argument describes what the command reads or changes, for error
 // messages.
 func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
-	response, err := r.conn.Do(command, args...)
+	response, err := r.exchange(command, args...)
 	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
 		if command != "INFO" { // name the missing permission as COMMAND|SUBCOMMAND; INFO has no subcommand
 			command += fmt.Sprint("|", args[0])

@@ -95,7 +95,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 	if a.status == http.StatusOK && form == nil {
 		return a, nil
 	}
-	text, err := io.ReadAll(io.LimitReader(response.Body, 256<<10))
+	text, err := io.ReadAll(response.Body)
 	defer clear(text)
 	if err != nil {
 		return a, c.HTTPError(ctx, to, err)

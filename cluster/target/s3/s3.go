@@ -9,7 +9,6 @@ package s3
 import (
 	"context"
 	"errors"
-	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // rotator implements target.Target.
@@ -41,7 +41,7 @@ type call struct {
 	region, iamRegion string
 	user              string // IAM user whose keys are rotated; empty means the user who signs the IAM calls
 	deleteLost        bool
-	transport         *http.Transport
+	transport         *outbound.Transport
 
 	a        target.Attempt
 	old, new target.Login

@@ -178,13 +178,7 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	r.Header.Set("Idempotency-Key", id+"-"+action)
 	target.SignRequest(r, body, key.Reveal(), keyID, time.Now())
 
-	transport := w.guard.Transport(c.roots, c.hostname)
-	defer transport.CloseIdleConnections()
-	client := http.Client{
-		Transport:     transport,
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}
-	response, err := client.Do(r)
+	response, err := w.guard.Transport(c.roots, c.hostname).RoundTrip(r)
 	if err != nil {
 		return s.HTTPError(ctx, c.url, err)
 	}

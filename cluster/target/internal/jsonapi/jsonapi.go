@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const (
@@ -31,16 +32,15 @@ const (
 type Client struct {
 	target.Step
 	Base      *url.URL
-	transport *http.Transport
+	transport *outbound.Transport
 }
 
 // NewClient returns a client for the API at the given base URL. Its errors name the given rotation
 // step.
 func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
-	return Client{s, base, &http.Transport{
-		DialContext: dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: requestTimeout,
-		DisableCompression: true, MaxResponseHeaderBytes: 16 << 10,
-	}}
+	return Client{s, base, outbound.New(outbound.Config{
+		TLS: config, Dial: dialer.DialContext, KeepAlive: true, MaxBody: maxResponseBytes,
+	})}
 }
 
 // Close closes the idle connections.
@@ -72,13 +72,13 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	if err != nil {
 		return Response{}, h.HTTPError(ctx, h.Base, err)
 	}
-	text, err := io.ReadAll(io.LimitReader(response.Body, maxResponseBytes+1))
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	defer clear(text)
-	if err = errors.Join(err, response.Body.Close()); err != nil {
-		return Response{}, h.HTTPError(ctx, h.Base, err)
-	}
-	if len(text) > maxResponseBytes {
+	if errors.Is(err, outbound.ErrTooLarge) {
 		return Response{}, h.Permanent("%s responded with more than %d bytes", h.Base.Host, maxResponseBytes)
+	} else if err != nil {
+		return Response{}, h.HTTPError(ctx, h.Base, err)
 	}
 	result := Response{Status: response.StatusCode}
 	decoder := json.NewDecoder(bytes.NewReader(text))

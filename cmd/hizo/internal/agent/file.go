@@ -118,12 +118,22 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 // maxPID is the maximum size of a PID file, in bytes.
 const maxPID = 32
 
+// readPID returns the process ID in a PID file. The agent may be root, so readPID fails unless the
+// user who wrote the file could signal that process too. It follows no link, because a link could
+// lead to the PID file of another user.
 func readPID(path string) (int, error) {
-	f, err := os.Open(path)
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
+	var file unix.Stat_t
+	if err := unix.Fstat(int(f.Fd()), &file); err != nil {
+		return 0, err
+	}
+	if file.Mode&unix.S_IFMT != unix.S_IFREG || file.Nlink != 1 || file.Mode&0o002 != 0 {
+		return 0, fmt.Errorf("%s must be a regular file with one name, to which other users cannot write", path)
+	}
 	b, err := io.ReadAll(io.LimitReader(f, maxPID))
 	if err != nil {
 		return 0, err
@@ -131,6 +141,16 @@ func readPID(path string) (int, error) {
 	pid, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	if err != nil || pid <= 1 {
 		return 0, fmt.Errorf("%s does not contain a process ID", path)
+	}
+	belongsTo := func(uid, gid uint32) bool { return file.Uid == uid && (file.Mode&0o020 == 0 || file.Gid == gid) }
+	if belongsTo(0, 0) || belongsTo(uint32(os.Geteuid()), uint32(os.Getegid())) {
+		return pid, nil
+	}
+	// On Linux, a process's directory has its effective user and group. Other systems have none.
+	var process unix.Stat_t
+	if unix.Stat(fmt.Sprint("/proc/", pid), &process) != nil || !belongsTo(process.Uid, process.Gid) {
+		return 0, fmt.Errorf("%s names process %d, which does not run as the user who can write that file: "+
+			"correct the file's owner and mode, or use reload.command", path, pid)
 	}
 	return pid, nil
 }

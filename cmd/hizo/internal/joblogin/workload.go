@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Federated holds the flags for logging in with an existing platform identity, from Kubernetes, a
@@ -242,13 +243,8 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	}
 	req.Header.Set("Authorization", "Bearer "+bearer)
 	req.Header.Set("Accept", "application/json")
-	// Do not follow redirects: anyone with the bearer token can act as this job.
-	cl := &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-	resp, err := cl.Do(req)
+	resp, err := outbound.New(outbound.Config{Proxy: true, MaxBody: 4 * maxIdentity}).RoundTrip(req)
 	if err != nil {
-		if e, ok := errors.AsType[*url.Error](err); ok {
-			err = e.Err // drop the URL, which may contain secrets
-		}
 		return "", fmt.Errorf("no token came from GitHub: %w", err)
 	}
 	defer resp.Body.Close()
@@ -258,7 +254,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	var response struct {
 		Value string `json:"value"`
 	}
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIdentity))
+	body, err := io.ReadAll(resp.Body)
 	if err != nil || json.Unmarshal(body, &response) != nil {
 		return "", errors.New("no token came from GitHub: its response is malformed")
 	}

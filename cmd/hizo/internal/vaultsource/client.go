@@ -18,6 +18,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // maxResponse is the maximum size of a response, in bytes. It is twice the maximum size of a
@@ -34,7 +36,7 @@ var (
 // Client is a minimal client for one Vault or OpenBao server. The official client would add a dozen
 // module dependencies, and hizo needs only GET requests.
 type Client struct {
-	http             http.Client
+	transport        *outbound.Transport
 	address          url.URL
 	token, namespace string
 }
@@ -72,17 +74,14 @@ func FromEnvironment() (*Client, error) {
 		}
 		conf.Certificates = []tls.Certificate{pair}
 	}
-	c.http = http.Client{
-		Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: conf, Proxy: http.ProxyFromEnvironment},
-		CheckRedirect: func(*http.Request, []*http.Request) error {
-			return errors.New("the token is not sent after a redirect: set VAULT_ADDR to the active node")
-		},
-	}
+	c.transport = outbound.New(outbound.Config{TLS: conf, Proxy: true, KeepAlive: true, MaxBody: maxResponse})
 	return c, nil
 }
 
 // get sends a GET request and decodes the "data" member of the response.
 func (c *Client) get(ctx context.Context, path, query string, data any) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 	u := c.address
 	u.Path, u.RawQuery = u.Path+"/v1/"+path, query
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
@@ -92,16 +91,18 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	req.Header = http.Header{
 		"X-Vault-Token": {c.token}, "X-Vault-Namespace": {c.namespace}, "X-Vault-Request": {"true"},
 	}
-	resp, err := c.http.Do(req)
+	resp, err := c.transport.RoundTrip(req)
 	if err != nil {
-		return err
+		return &url.Error{Op: "Get", URL: u.Redacted(), Err: err}
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+	body, err := io.ReadAll(resp.Body)
 	defer clear(body)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%q: %w", path, err)
+	case resp.StatusCode/100 == 3:
+		return errors.New("the token is not sent after a redirect: set VAULT_ADDR to the active node")
 	case resp.StatusCode == http.StatusForbidden:
 		return errDenied
 	case resp.StatusCode == http.StatusNotFound:

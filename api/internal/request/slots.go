@@ -1,0 +1,45 @@
+package request
+
+import (
+	"context"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// AdmissionKey is the context key under which the server stores the Admission of a call.
+type AdmissionKey struct{}
+
+// Admission is the server's handle of a running call.
+type Admission interface {
+	// Abort cancels the call with the reason OVERLOADED and the given text. It does not block.
+	Abort(why string)
+}
+
+// Slots shares a limited resource, such as open watches, fairly among principals. When all of it is
+// in use, the oldest call of the principal that holds most is aborted in favor of a principal that
+// holds less. So a few principals cannot lock the others out.
+type Slots struct {
+	*limit.Pool
+	full string
+}
+
+// NewSlots returns Slots with the capacity `all`, of which one principal may hold `each`. The text
+// `full` tells clients what is exhausted.
+func NewSlots(all, each int, full string) Slots { return Slots{limit.NewPool(all, each), full} }
+
+// Acquire takes size units for the call of ctx, without waiting. Call it after authorization, and
+// release the slot when the work has ended. If there is no room, the error has the reason
+// OVERLOADED and the slot is nil.
+func (s Slots) Acquire(ctx context.Context, principal string, size int) (*limit.Slot, error) {
+	slot, ok := s.Take(limit.Principal(principal), size, func() {
+		if a, ok := ctx.Value(AdmissionKey{}).(Admission); ok {
+			a.Abort(s.full)
+		}
+	})
+	if !ok {
+		return nil, apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", s.full)
+	}
+	return slot, nil
+}

@@ -1,0 +1,176 @@
+// Package outbound bounds the memory that other servers can make this process use. Transport is the
+// only HTTP client of the product: tools/importrule rejects any other. LimitConn does the same for
+// the drivers of other protocols.
+package outbound
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/transport/limit"
+)
+
+var (
+	// ErrTooLarge is returned by a read beyond the size limit of a response or a connection.
+	ErrTooLarge = errors.New("the response exceeds the size limit")
+	// ErrBusy is returned for a request that got no slot, or lost it to another destination.
+	ErrBusy = errors.New("too many outgoing requests are in progress")
+)
+
+const (
+	defaultMaxBody = 1 << 20  // bytes
+	maxHeader      = 16 << 10 // bytes
+
+	// Limits on the concurrent requests of the process: in all, and to one host and port.
+	maxRequests, maxRequestsEach = 256, 64
+	// The same for Config.Relay. Each such request belongs to a connection of a local job.
+	maxRelayed, maxRelayedEach = 32 << 10, 16 << 10
+)
+
+// All transports share these slots. If a pool is full, the destination that holds most slots loses
+// its oldest request, so destinations that hang cannot starve the others.
+var (
+	requests = limit.NewPool(maxRequests, maxRequestsEach)
+	relayed  = limit.NewPool(maxRelayed, maxRelayedEach)
+)
+
+// Config configures a Transport. The zero value is valid.
+type Config struct {
+	TLS *tls.Config // nil trusts the system's CAs
+	// Dial opens connections; nil selects a plain net.Dialer.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Proxy obeys HTTPS_PROXY and the like. A proxy resolves host names itself, so it bypasses any
+	// address check in Dial.
+	Proxy bool
+	// KeepAlive reuses connections. Idle ones are closed after 30 s, or by CloseIdleConnections.
+	KeepAlive     bool
+	HeaderTimeout time.Duration // time allowed for the response's headers; 0 leaves it to the context
+	MaxBody       int64         // maximum size of a response body in bytes; 0 selects 1 MiB
+
+	// IsDownload, if set, selects the requests whose response the caller streams without holding
+	// it. MaxBody does not apply to them if the status is 200 or 206.
+	IsDownload func(*http.Request) bool
+	// Relay is for a proxy that streams all responses to its client without holding them. Bodies
+	// have no size limit, headers may have 256 KiB, HTTP/2 is enabled, and requests take their
+	// slots from a separate, larger pool.
+	Relay bool
+}
+
+// Transport is an http.RoundTripper that limits the size of each response and the number of
+// concurrent requests. It follows no redirects. It decompresses nothing, so the limits apply to
+// the bytes that the caller reads. It is safe for concurrent use.
+type Transport struct {
+	config Config
+	slots  *limit.Pool
+	base   *http.Transport
+}
+
+// New returns a Transport. Connecting and the TLS handshake may take 10 s each, or 30 s for a relay.
+func New(c Config) *Transport {
+	t := &Transport{config: c, slots: requests, base: &http.Transport{
+		TLSClientConfig: c.TLS, TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: c.HeaderTimeout,
+		DisableKeepAlives: !c.KeepAlive, IdleConnTimeout: 30 * time.Second,
+		DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
+	}}
+	if c.Proxy {
+		t.base.Proxy = http.ProxyFromEnvironment
+	}
+	if c.Relay {
+		t.slots, t.base.ForceAttemptHTTP2, t.base.MaxIdleConnsPerHost = relayed, true, 64
+		t.base.MaxResponseHeaderBytes, t.base.TLSHandshakeTimeout = 256<<10, 30*time.Second
+	}
+	if c.Dial == nil {
+		c.Dial = new(net.Dialer).DialContext
+	}
+	// net/http goes on dialing after a request is canceled, so the dial needs its own timeout.
+	t.base.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, t.base.TLSHandshakeTimeout)
+		defer cancel()
+		return c.Dial(ctx, network, address)
+	}
+	return t
+}
+
+// RoundTrip sends one request. The request holds a slot until the response body is closed or the
+// request's context ends. If no slot is free, RoundTrip returns ErrBusy and sends nothing. Reading
+// more than Config.MaxBody bytes of the body fails with ErrTooLarge.
+func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	ctx, cancel := context.WithCancelCause(r.Context())
+	slot, ok := t.slots.Take(limit.Client{{Name: strings.ToLower(r.URL.Host)}}, 1, func() { cancel(ErrBusy) })
+	if !ok {
+		cancel(nil)
+		if r.Body != nil {
+			_ = r.Body.Close() // required of every RoundTripper
+		}
+		return nil, ErrBusy
+	}
+	stop := context.AfterFunc(ctx, slot.Release)
+	release := func() {
+		stop()
+		slot.Release()
+		cancel(nil)
+	}
+	response, err := t.base.RoundTrip(r.WithContext(ctx))
+	if err != nil {
+		release()
+		return nil, err
+	}
+	b := &body{Reader: response.Body, closer: response.Body, release: release}
+	succeeded := response.StatusCode == http.StatusOK || response.StatusCode == http.StatusPartialContent
+	if download := succeeded && t.config.IsDownload != nil && t.config.IsDownload(r); !download && !t.config.Relay {
+		b.Reader = &limitedReader{from: response.Body, left: cmp.Or(t.config.MaxBody, defaultMaxBody)}
+	}
+	response.Body = b
+	return response, nil
+}
+
+// CloseIdleConnections closes the connections that Config.KeepAlive has kept open.
+func (t *Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
+
+// body is a response body that releases its request's slot when it is closed.
+type body struct {
+	io.Reader
+	closer  io.Closer
+	release func()
+}
+
+func (b *body) Close() error {
+	defer b.release()
+	return b.closer.Close()
+}
+
+// limitedReader is like io.LimitedReader, but fails with ErrTooLarge instead of truncating.
+type limitedReader struct {
+	from io.Reader
+	left int64 // negative once the limit is exceeded
+}
+
+func (l *limitedReader) Read(p []byte) (int, error) {
+	if l.left < 0 {
+		return 0, ErrTooLarge
+	}
+	n, err := l.from.Read(p[:min(int64(len(p)), l.left+1)])
+	if l.left -= int64(n); l.left < 0 {
+		return n - 1, ErrTooLarge
+	}
+	return n, err
+}
+
+// LimitConn returns a connection whose reads fail with ErrTooLarge after maxBytes in all.
+func LimitConn(conn net.Conn, maxBytes int64) net.Conn {
+	return &limitedConn{conn, limitedReader{from: conn, left: maxBytes}}
+}
+
+type limitedConn struct {
+	net.Conn
+	in limitedReader
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) { return c.in.Read(p) }
