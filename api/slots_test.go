@@ -30,8 +30,8 @@ func openStream(ctx context.Context, conn *grpc.ClientConn, method string, reque
 	if err != nil {
 		return nil, err
 	}
-	_ = stream.SendMsg(request) // RecvMsg returns the error
-	if strings.HasPrefix(method, "/hizo.") {
+	_ = stream.SendMsg(request)                  // RecvMsg returns the error
+	if !strings.Contains(method, "reflection") { // closing would end a reflection stream
 		_ = stream.CloseSend()
 	}
 	return stream, stream.RecvMsg(new([]byte))
@@ -86,7 +86,7 @@ func TestNoPrincipalLocksOthersOutOfStreams(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Watchers: 2, Tails: 2}))
 	c.Vault("ml")
-	conn, other := dial(t, c, c.Leader().ID), c.User("other", "SecurityEngineer")
+	conn, other := dial(t, c, c.Leader().ID), c.User("other", "SecurityEngineer", "Auditor")
 	for method, request := range map[string]proto.Message{
 		hizov1.WatchService_Watch_FullMethodName: secretFilter("db"),
 		hizov1.AuditService_Tail_FullMethodName:  &hizov1.TailRequest{Follow: true, Last: 1},
