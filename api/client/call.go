@@ -248,7 +248,9 @@ func (k *call) next(ctx context.Context) error {
 			if !k.responded {
 				// No node responded, so the nodes may have new IP addresses. Wait for the DNS
 				// lookups.
-				k.c.awaitLookups(ctx, func() bool { return false })
+				limited, cancel := context.WithTimeout(ctx, lookupWait)
+				k.c.awaitLookups(limited, func() bool { return false })
+				cancel()
 			}
 		}
 		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.isOnlyReachable(h.Node) {

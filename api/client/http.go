@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"io"
+	"net"
 	"net/http"
 	"strconv"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A job that makes only one call uses the Connect protocol over HTTP/1.1 instead of gRPC
@@ -137,7 +139,7 @@ func (h *httpConn) roundTrip(req *http.Request, silence time.Duration) (*http.Re
 	if _, err := h.tls.Write(out.Bytes()); err != nil {
 		return nil, nil, err
 	}
-	in := bufio.NewReader(idleTimeoutReader{h.tls, silence})
+	in := bufio.NewReader(outbound.LimitConn(idleTimeoutConn{h.tls, silence}, 2*maxResponse))
 	resp, err := http.ReadResponse(in, req)
 	for err == nil && resp.StatusCode == http.StatusContinue { // the node is still working
 		_ = resp.Body.Close()
@@ -151,15 +153,15 @@ func (h *httpConn) roundTrip(req *http.Request, silence time.Duration) (*http.Re
 	return resp, data, err
 }
 
-// idleTimeoutReader fails if no data arrives within the timeout.
-type idleTimeoutReader struct {
-	conn    *tls.Conn
+// idleTimeoutConn is a connection whose reads fail if no data arrives within the timeout.
+type idleTimeoutConn struct {
+	net.Conn
 	timeout time.Duration
 }
 
-func (r idleTimeoutReader) Read(p []byte) (int, error) {
-	_ = r.conn.SetReadDeadline(time.Now().Add(r.timeout))
-	return r.conn.Read(p)
+func (r idleTimeoutConn) Read(p []byte) (int, error) {
+	_ = r.SetReadDeadline(time.Now().Add(r.timeout))
+	return r.Conn.Read(p)
 }
 
 // statusOf converts an error response of the Connect protocol to a gRPC status error.

@@ -22,11 +22,12 @@ type name struct {
 }
 
 const (
-	maxLearned    = 16              // maximum number of leader addresses learned from responses
-	maxAddrs      = 64              // maximum number of IP addresses per DNS name
-	lookupTimeout = 2 * time.Second // timeout of one DNS lookup
-	lookupAgain   = time.Second     // minimum time between two lookups while all nodes are failing
-	lookupFailed  = 5 * time.Second // time before a failed lookup is repeated
+	maxLearned    = 16               // maximum number of leader addresses learned from responses
+	maxAddrs      = 64               // maximum number of IP addresses per DNS name
+	lookupTimeout = 12 * time.Second // timeout of one DNS lookup; a resolver may wait 5 s for each dead server
+	lookupWait    = 2 * time.Second  // how long a call waits for a lookup if it has addresses to retry
+	lookupAgain   = time.Second      // minimum time between two lookups while all nodes are failing
+	lookupFailed  = 5 * time.Second  // time before a failed lookup is repeated
 )
 
 func parseName(text string) *name {

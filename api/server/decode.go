@@ -5,20 +5,15 @@ import (
 	"net/http"
 	"strings"
 
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 )
 
 // This file limits the memory that decoding a request allocates. Limiting the request size is not
 // enough: an empty list element takes two bytes on the wire, but about a hundred when decoded.
 
 const (
-	// maxElements limits the total number of list elements, map entries and nested messages in one
-	// request. The largest valid requests have about 1,500.
-	maxElements = 4096
 	// elementSize is the memory reserved for each decoded element, in bytes.
 	elementSize = 512
 	// rawElementSize is the memory reserved for each element of a web form or a Vault API request,
@@ -33,9 +28,9 @@ const (
 // admitElements is called before a request with n elements is decoded. It rejects the request if n
 // is too large, and otherwise reserves memory for the elements.
 func admitElements(ctx context.Context, n int) error {
-	if n > maxElements {
+	if n > request.MaxElements {
 		return apierror.Newf(hizov1.ReasonTooLarge,
-			"the request has more than %d list elements and map entries: split it", maxElements)
+			"the request has more than %d list elements and map entries: split it", request.MaxElements)
 	}
 	return reserveDecoded(ctx, n*elementSize)
 }
@@ -60,58 +55,4 @@ func reserveDecoded(ctx context.Context, size int) error {
 		return a.reserve(ctx, size)
 	}
 	return nil
-}
-
-// countProtoElements counts the list elements, map entries and nested messages in an encoded
-// message, without allocating. It adds the count to n and returns the total. It stops at malformed
-// input, or once the total exceeds maxElements. That limit also bounds the recursion depth.
-func countProtoElements(n int, wire []byte, message protoreflect.MessageDescriptor) int {
-	for len(wire) > 0 && n <= maxElements {
-		number, kind, tagSize := protowire.ConsumeTag(wire)
-		if tagSize < 0 {
-			break
-		}
-		// reject protobuf groups: no request uses them, and skipping nested groups would need a
-		// deep stack
-		if kind == protowire.StartGroupType {
-			return maxElements + 1
-		}
-		size := protowire.ConsumeFieldValue(number, kind, wire[tagSize:])
-		if size < 0 {
-			break
-		}
-		var content []byte
-		if kind == protowire.BytesType {
-			content, _ = protowire.ConsumeBytes(wire[tagSize:])
-		}
-		wire = wire[tagSize+size:]
-		switch field := message.Fields().ByNumber(number); {
-		case field == nil: // unknown field, which the decoder keeps as raw bytes
-		case field.Message() != nil:
-			n = countProtoElements(n+1, content, field.Message())
-		case field.IsList() && field.Kind() != protoreflect.StringKind && field.Kind() != protoreflect.BytesKind:
-			n += max(1, len(content)) // packed numbers take at least one byte each
-		// The decoder allocates memory for each occurrence of a repeated or oneof field.
-		case field.IsList(), field.ContainingOneof() != nil:
-			n++
-		}
-	}
-	return n
-}
-
-// countJSONElements returns an upper bound on the number of array elements and object members in a
-// JSON text.
-func countJSONElements(text []byte) (n int) {
-	quoted := false
-	for i := 0; i < len(text); i++ {
-		switch c := text[i]; {
-		case c == '"':
-			quoted = !quoted
-		case quoted && c == '\\':
-			i++
-		case !quoted && (c == ',' || c == '[' || c == '{'):
-			n++
-		}
-	}
-	return n
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -76,7 +77,7 @@ func listPaths(message protoreflect.MessageDescriptor) (paths [][]protoreflect.F
 
 // Decoding a request allocates at most a small multiple of the request's size, plus the memory that
 // the decoder has reserved. The test checks this for every list and map of every method, in
-// protobuf and JSON. A request with more than maxElements elements is not decoded at all.
+// protobuf and JSON. A request with more than request.MaxElements elements is not decoded at all.
 func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 	tried := 0
 	try := func(input protoreflect.MessageDescriptor, path []protoreflect.FieldDescriptor, n int, json bool) {
@@ -90,13 +91,13 @@ func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 		ctx := context.WithValue(t.Context(), admissionKey{}, a)
 		// warm-up: the first decode initializes the message type
 		_ = (&encoded{data: repeat(path, 1, json), json: json}).decode(ctx, kind.New().Interface())
-		request := &encoded{data: repeat(path, n, json), json: json}
+		in := &encoded{data: repeat(path, n, json), json: json}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err = request.decode(ctx, kind.New().Interface())
+		err = in.decode(ctx, kind.New().Interface())
 		runtime.ReadMemStats(&after)
-		allocated, limit := int(after.TotalAlloc-before.TotalAlloc), 4*len(request.data)+callSize+a.bytes.Used()
-		if allocated > limit || (err != nil) != (n > maxElements) {
+		allocated, limit := int(after.TotalAlloc-before.TotalAlloc), 4*len(in.data)+callSize+a.bytes.Used()
+		if allocated > limit || (err != nil) != (n > request.MaxElements) {
 			t.Errorf("%d of %s, JSON %t: allocated %d bytes of %d: %v", n, path[len(path)-1].FullName(), json,
 				allocated, limit, err)
 		}
@@ -110,7 +111,7 @@ func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 			for j, methods := 0, file.Services().Get(i).Methods(); j < methods.Len(); j++ {
 				input := methods.Get(j).Input()
 				for _, path := range listPaths(input) {
-					for _, n := range []int{maxElements/2 - 8, 5 * maxElements} {
+					for _, n := range []int{request.MaxElements/2 - 8, 5 * request.MaxElements} {
 						try(input, path, n, false)
 						try(input, path, n, true)
 					}

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -167,7 +168,7 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	// Reserve memory for decoding the body. The Vault API handler decodes it as JSON, and the web
 	// UI handler decodes it as a form.
 	if err == nil && to.vault {
-		err = reserveDecoded(ctx, countJSONElements(body)*rawElementSize)
+		err = reserveDecoded(ctx, request.CountJSONElements(body)*rawElementSize)
 	} else if err == nil && to.web {
 		err = reserveDecoded(ctx, bytes.Count(body, []byte("&"))*rawElementSize)
 	}

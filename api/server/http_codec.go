@@ -13,6 +13,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 )
 
 // codec is a connect.Codec for JSON or binary protobuf. Unmarshal only copies the bytes, and the
@@ -68,7 +69,7 @@ type encoded struct {
 func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	defer clear(e.data)
 	if !e.json {
-		if err := admitElements(ctx, countProtoElements(0, e.data, into.ProtoReflect().Descriptor())); err != nil {
+		if err := admitElements(ctx, request.CountProtoElements(0, e.data, into.ProtoReflect().Descriptor())); err != nil {
 			return err
 		}
 		if proto.Unmarshal(e.data, into) != nil {
@@ -77,7 +78,7 @@ func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 		}
 		return nil
 	}
-	if err := admitElements(ctx, countJSONElements(e.data)); err != nil {
+	if err := admitElements(ctx, request.CountJSONElements(e.data)); err != nil {
 		return err
 	}
 	if err := protojson.Unmarshal(e.data, into); err != nil {

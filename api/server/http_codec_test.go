@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/hizo/hizo/api/internal/request"
 )
 
 // Every bytes field of a request must be one of two kinds. Either only programs generate its
@@ -19,12 +21,12 @@ func TestNoRequestTakesTextForBytes(t *testing.T) {
 	}
 	checked := 0
 	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
-		request := kind.Descriptor()
-		if request.ParentFile().Package() != "hizo.v1" || !strings.HasSuffix(string(request.Name()), "Request") {
+		message := kind.Descriptor()
+		if message.ParentFile().Package() != "hizo.v1" || !strings.HasSuffix(string(message.Name()), "Request") {
 			return true
 		}
-		for i := range request.Fields().Len() {
-			field := request.Fields().Get(i)
+		for i := range message.Fields().Len() {
+			field := message.Fields().Get(i)
 			value, textName, form := field, field.JSONName()+"Text", `{%q:%q}`
 			if field.IsMap() {
 				value, textName, form = field.MapValue(), "text", `{%q:{"a":%q}}`
@@ -37,7 +39,7 @@ func TestNoRequestTakesTextForBytes(t *testing.T) {
 				m := kind.New().Interface()
 				err := (&encoded{data: fmt.Appendf(nil, form, name, "hunter2"), json: true}).decode(t.Context(), m)
 				if err == nil {
-					err = textToBytes(m)
+					err = request.TextToBytes(m)
 				}
 				return protojson.Format(m), err
 			}

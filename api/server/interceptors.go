@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/overload"
 )
 
@@ -76,7 +77,7 @@ func (s *Server) interceptUnary(
 		err = s.finishCall(ctx, info.FullMethod, begin, err)
 		end(status.Code(err))
 	}()
-	if err := textToBytes(req); err != nil {
+	if err := request.TextToBytes(req); err != nil {
 		return nil, err
 	}
 	s.waitForLeaderIfNeeded(ctx, info.FullMethod)

@@ -103,7 +103,7 @@ func (s *Server) read(ctx context.Context, m any) error {
 		a.received(data.Len())
 		data.Free()
 	}
-	if err := admitElements(ctx, countProtoElements(0, b, message.ProtoReflect().Descriptor())); err != nil {
+	if err := admitElements(ctx, request.CountProtoElements(0, b, message.ProtoReflect().Descriptor())); err != nil {
 		return err
 	}
 	if err := proto.Unmarshal(b, message); err != nil {

@@ -1,4 +1,4 @@
-package server
+package request
 
 import (
 	"cmp"
@@ -7,9 +7,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// textToBytes moves values and passwords from a request's text fields to its bytes fields, because
+// TextToBytes moves values and passwords from a request's text fields to its bytes fields, because
 // services read only the bytes fields.
-func textToBytes(req any) error {
+func TextToBytes(req any) error {
 	switch r := req.(type) {
 	case *hizov1.PutRequest:
 		return moveFields(&r.Text, &r.Fields)
