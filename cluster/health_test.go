@@ -44,9 +44,8 @@ func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// A node that has lost its HSM can still be elected over its existing streams. As the leader it
-// never accepts records, because it cannot sign a reading of its clock. It must therefore transfer
-// leadership to another node.
+// A node that has lost its HSM is not given leadership, but can still be elected over its existing
+// streams. It cannot reconnect to members, so it must then transfer leadership to another node.
 func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -70,7 +69,17 @@ func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	dead := out[to.ID]
 	mu.Unlock()
 	dead.Store(true)
-	c.Transfer(from, to)
+	if err := from.TransferLeadership(t.Context(), to.ID); !errors.Is(err, cluster.ErrLeadershipTransfer) {
+		t.Fatalf("transfer to a node without its HSM: %v", err)
+	}
+	c.Await("the node without an HSM to lead", func() bool {
+		for _, n := range c.Nodes {
+			if n != to && n.IsLeader() {
+				_ = n.TransferRaw(to.ID) // Await retries
+			}
+		}
+		return to.IsLeader()
+	})
 	c.Await("a node with an HSM to lead", func() bool {
 		for _, n := range c.Nodes {
 			if n != to && n.Leading() {

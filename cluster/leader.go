@@ -71,9 +71,9 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	// Start the seal device's health check first. If the device is broken, the clock check below
-	// blocks forever, and only the health check can transfer leadership.
-	wg.Go(func() { n.runSealHealthTask(ctx) })
+	// Start this task first. If cluster time has to jump and the seal device is broken, the clock
+	// check below blocks, and only this task can transfer leadership.
+	wg.Go(func() { n.runSealTransferTask(ctx) })
 	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
 		return

@@ -26,7 +26,6 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
@@ -65,9 +64,7 @@ type Node struct {
 	begun  atomic.Uint64
 	closed atomic.Bool
 
-	// when this node last transferred leadership because its seal device failed; used only by
-	// runSealHealthTask
-	lastSealTransfer time.Time
+	sealHealth atomic.Pointer[SealHealth] // never nil; written by runSealCheckLoop
 }
 
 // Open starts a node. A node without state waits for Init or Join. A node with state starts sealed,
@@ -92,6 +89,7 @@ func Open(cfg Config, tasks ...LeaderTask) (*Node, error) {
 		replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers,
 		checkpoints: checkpoint.NewManager(r), clock: clock.NewMonitor(r),
 	}
+	n.sealHealth.Store(&SealHealth{})
 	for _, task := range tasks {
 		n.tasks = append(n.tasks, serializeTask(task))
 	}
@@ -130,7 +128,7 @@ func (n *Node) start() (err error) {
 	}
 	for _, loop := range []func(){
 		n.followState, n.followFiles, n.followLeadership, n.diskLoop, n.keys.RunUnsealLoop, n.keys.RunServingKeyLoop,
-		n.membership.RunAnnounceLoop, n.membership.RunLocateLoop, n.membership.Gossip.Run,
+		n.membership.RunAnnounceLoop, n.membership.RunLocateLoop, n.membership.Gossip.Run, n.runSealCheckLoop,
 	} {
 		r.Background.Go(loop)
 	}

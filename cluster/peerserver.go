@@ -169,13 +169,16 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	reply := &peerpb.StatusReply{
 		Sealed: s.n.keys.Sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.replica.Disk.Status().Low,
 	}
-	reply.ServingKey = s.n.keys.Serving.Offer()
-	reply.Preferred = s.n.isPreferred()
+	reply.SealFailingMs = s.n.sealHealth.Load().failingFor().Milliseconds()
 	if req.GetBrief() {
 		return reply, nil
 	}
+	reply.ServingKey = s.n.keys.Serving.Offer()
+	reply.Preferred = s.n.isPreferred()
 	var err error
-	reply.Deals, err = s.n.keys.HeldShares(ctx)
+	if req.GetDeals() {
+		reply.Deals, err = s.n.keys.HeldShares(ctx)
+	}
 	return reply, err
 }
 
@@ -183,7 +186,11 @@ func (s *peerServer) Clock(ctx context.Context, req *peerpb.ClockRequest) (*peer
 	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err
 	}
-	reading, err := s.n.clock.Read(ctx, req.GetState())
+	read := s.n.clock.Read
+	if req.GetSign() {
+		read = s.n.clock.ReadSigned
+	}
+	reading, err := read(ctx, req.GetState())
 	return &peerpb.ClockReply{Time: reading.Time, Signature: reading.Signature}, err
 }
 

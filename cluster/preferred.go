@@ -2,14 +2,12 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
-	"github.com/hizo/hizo/crypto/seal"
 )
 
 // preference holds the temporary overrides of Config.PreferredLeader. Elections ignore that
@@ -42,10 +40,7 @@ func (n *Node) isPreferred() bool {
 // couldLead reports whether this node is healthy enough to be the leader: it is unsealed, has disk
 // space and a working seal device, and a majority of the voters confirms its clock.
 func (n *Node) couldLead(ctx context.Context) bool {
-	if n.keys.Sealed() || n.replica.Disk.Status().Low {
-		return false
-	}
-	if err := n.cfg.Seal.Healthy(ctx); err != nil && !errors.Is(err, seal.ErrBusy) {
+	if n.keys.Sealed() || n.replica.Disk.Status().Low || n.sealHealth.Load().Failing() {
 		return false
 	}
 	c, err := n.clock.Compare(ctx, nil)

@@ -126,7 +126,11 @@ func TestBusySealKeepsTheLead(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{OpenSeal: faults.open})
 	leader := c.Leader()
 	faults.busy.Store(true)
-	c.Await("three checks of the seal", func() bool { return faults.busyChecks.Load() >= 3 })
+	c.Await("three checks of each seal", func() bool { return faults.busyChecks.Load() >= 9 })
+	c.Await("the leader to report a busy seal", func() bool { return leader.Status().SealHealth.Busy })
+	if health := leader.Status().SealHealth; health.Failing() {
+		t.Errorf("a busy seal is reported as failing: %+v", health)
+	}
 	if now := c.Leader(); now != leader {
 		t.Errorf("%s has transferred leadership to %s", leader.ID, now.ID)
 	}

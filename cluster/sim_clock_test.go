@@ -153,7 +153,7 @@ func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	c := clock.NewMonitor(&replica.Replica{
 		Config: Config{ID: string(n.id), Clock: n.now}, Log: w.log, Store: n.store, Raft: n.raft,
 	})
-	c.Sign = func(message []byte) ([]byte, error) {
+	c.Sign = func(_ context.Context, message []byte) ([]byte, error) {
 		return crypto.SignMessage(fsmtest.NodeKey(string(n.id)), nil, message, crypto.SHA256)
 	}
 	c.Fetch = func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {

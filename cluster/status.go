@@ -19,6 +19,7 @@ type Status struct {
 	SealedFlag  bool // whether an operator has sealed the cluster (hizo cluster seal)
 	Development bool
 	SealKind    seal.Kind
+	SealHealth  SealHealth
 
 	Leader    LeaderInfo
 	IsLeader  bool
@@ -38,6 +39,9 @@ type MemberStatus struct {
 	Voter             bool
 	HasShare          bool // whether the member has proven that it holds a current share of the root key
 	MissingFromGossip bool // this node runs the gossip protocol, and it does not show the member as alive
+	// SealFailingFor is how long the member's seal device has been failing, and 0 while it works.
+	// The leader knows it for every reachable member, and a follower only for itself.
+	SealFailingFor time.Duration
 
 	// The following fields are set only on the leader.
 	UnreachableFor time.Duration // 0 if the member is reachable or has not been polled yet
@@ -45,10 +49,10 @@ type MemberStatus struct {
 	Behind         time.Duration // replication lag (see Lag); 0 if the member is caught up
 }
 
-// Status returns what this node knows. It makes no calls to other nodes.
+// Status returns what this node knows. It calls neither other nodes nor the seal device.
 func (n *Node) Status() Status {
 	s := Status{
-		ID: n.cfg.ID, Sealed: n.keys.Sealed(), SealKind: n.cfg.Seal.Kind(),
+		ID: n.cfg.ID, Sealed: n.keys.Sealed(), SealKind: n.cfg.Seal.Kind(), SealHealth: *n.sealHealth.Load(),
 		Leader: n.replica.Leader(), IsLeader: n.IsLeader(), Term: n.replica.Raft.CurrentTerm(),
 		LastIndex: n.replica.Raft.LastIndex(),
 		Disk:      n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
@@ -74,9 +78,12 @@ func (n *Node) Status() Status {
 		one := MemberStatus{Member: m, Voter: voters[m.ID], HasShare: provers[m.ID]}
 		one.MissingFromGossip = m.ID != n.cfg.ID && n.membership.Gossip.IsMissing(m.ID)
 		if m.ID == n.cfg.ID {
-			one.AppliedIndex = s.Applied
+			one.AppliedIndex, one.SealFailingFor = s.Applied, s.SealHealth.failingFor()
 		} else if seen, ok := n.membership.Health.Get(m.ID); ok && s.IsLeader {
 			now := time.Now()
+			if n.membership.Health.Reachable(m.ID) {
+				one.SealFailingFor = n.membership.SealFailingFor(m.ID)
+			}
 			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.Applied, n.membership.Health.UnreachableFor(m.ID,
 				now), n.membership.Health.LagOf(m.ID, now)
 		}

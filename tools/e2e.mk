@@ -20,6 +20,9 @@ e2e-chaos-smoke: chaos-tools ## The same for two seeds
 e2e-simulation: ## Run 10,000 seeds of both fault simulations in virtual time; ARGS='-sim.seed 5 -sim.seeds 1'
 	GOGC=400 $(GO) test ./cluster -run 'Test(Sim|Exact)$$' -count=1 -timeout 60m -v -sim.seeds 10000 $(ARGS) | grep -v '^ *\(---\|===\) .*\(PASS\|RUN\|CONT\|PAUSE\|NAME\)'
 
+e2e-seal-outage: ## Serve clients for an hour of virtual time while all seals hang or refuse
+	$(GO) test ./chaos/outage -run LongOutage -count=1 -hour
+
 e2e-planted-bugs: ## Check that the chaos tests find the bugs of chaos/BUGS.md
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
 	$(GO) build -o $(TOOLS)/bugs ./chaos/bugs

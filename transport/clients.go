@@ -1,14 +1,19 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
 	"net/netip"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -49,9 +54,80 @@ func (m *Mux) Clients() net.Listener { return m.clients }
 // closes this listener.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
+// forwarders holds the connections on which this node forwards clients, by member ID. A connection
+// stays open when its member stops leading. Opening another needs both HSMs, so otherwise one late
+// heartbeat would stop the forwarding for as long as the HSMs are down.
+type forwarders struct {
+	used atomic.Bool // set once this node has a Splicer
+
+	mu     sync.Mutex
+	conns  map[string]*grpc.ClientConn
+	closed bool
+}
+
+// forwarderPing is how long a forwarding connection may be silent before it is checked, and how
+// long the check may take. It ends connections that a partition has left in TCP's backoff.
+const forwarderPing = 10 * time.Second
+
+// forwarder returns the connection for forwarding clients to a member. It connects on first use.
+func (m *Mux) forwarder(id string) *grpc.ClientConn {
+	f := &m.forwarders
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if conn := f.conns[id]; conn != nil {
+		return conn
+	}
+	retry := backoff.DefaultConfig
+	retry.BaseDelay, retry.MaxDelay = 100*time.Millisecond, time.Second
+	conn, err := grpc.NewClient("passthrough:///"+id,
+		grpc.WithTransportCredentials(m.Credentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return asConn(m.dialMember(ctx, id, protoClients))
+		}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: forwardTimeout}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{
+			Time: forwarderPing, Timeout: forwarderPing, PermitWithoutStream: true,
+		}),
+		grpc.WithStaticStreamWindowSize(forwardedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
+		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
+	)
+	if err != nil {
+		panic(err) // cannot happen: the options are constant
+	}
+	if f.closed {
+		_ = conn.Close()
+	} else {
+		f.conns[id] = conn
+	}
+	return conn
+}
+
+func (f *forwarders) drop(id string) {
+	f.mu.Lock()
+	conn := f.conns[id]
+	delete(f.conns, id)
+	f.mu.Unlock()
+	if conn != nil {
+		_ = conn.Close()
+	}
+}
+
+func (f *forwarders) close() {
+	f.mu.Lock()
+	conns := f.conns
+	f.conns, f.closed = nil, true
+	f.mu.Unlock()
+	for _, conn := range conns {
+		_ = conn.Close()
+	}
+}
+
 func (m *Mux) newForwardServer() *grpc.Server {
 	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxForwarded),
-		grpc.StaticStreamWindowSize(forwardedWindow), grpc.StaticConnWindowSize(sharedWindow))
+		grpc.StaticStreamWindowSize(forwardedWindow), grpc.StaticConnWindowSize(sharedWindow),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime: forwarderPing / 2, PermitWithoutStream: true,
+		}))
 	clients, browsers := passDesc, passDesc
 	clients.Handler = m.clients.acceptForwarded
 	browsers.StreamName, browsers.Handler = "PassBrowser", m.browsers.acceptForwarded

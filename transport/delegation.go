@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -50,13 +51,13 @@ var (
 
 // certify issues a certificate for a public key with the given common name, signed by the identity
 // key.
-func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, error) {
+func (m *Mux) certify(ctx context.Context, public crypto.PublicKey, name string) (*x509.Certificate, error) {
 	now := m.cfg.Clock()
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-delegationValidity),
 		NotAfter: now.Add(delegationValidity),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}, m.cert.Leaf, public, m.cfg.Signer)
+	}, m.cert.Leaf, public, m.signer.WithContext(ctx))
 	if err != nil {
 		return nil, fmt.Errorf("sign with this node's identity key: %w", err)
 	}
@@ -81,7 +82,7 @@ func (m *Mux) rotateDelegatedKey() error {
 	if err != nil {
 		return err
 	}
-	leaf, err := m.certify(key.Public(), delegatedName)
+	leaf, err := m.certify(m.ctx, key.Public(), delegatedName)
 	if err != nil {
 		return err
 	}
@@ -127,7 +128,7 @@ func streamName(state tls.ConnectionState) (string, error) {
 
 // buildAdmission returns the message with which this node tells a caller that its stream was
 // accepted. It is the first message after the TLS handshake.
-func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) {
+func (m *Mux) buildAdmission(ctx context.Context, s *Stream, shown *tls.Certificate) ([]byte, error) {
 	peer, member := s.peer, true
 	if s.proto == protoJoin {
 		peer, member = m.cfg.Directory.ByKey(s.peer.Key)
@@ -145,7 +146,7 @@ func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	cert, err := m.certify(shown.Leaf.PublicKey, name)
+	cert, err := m.certify(ctx, shown.Leaf.PublicKey, name)
 	if err != nil {
 		return nil, err
 	}

@@ -58,15 +58,15 @@ func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 		want  error
 	}{
 		"with the HSM": {
-			stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.buildAdmission(s, &stolen) }, nil,
+			stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.buildAdmission(t.Context(), s, &stolen) }, nil,
 		},
 		"no confirmation":          {stolen, protoPeer, plain, errDelegation},
 		"no confirmation for Raft": {stolen, protoRaft, plain, errDelegation},
 		"confirmation of another stream": {stolen, protoPeer, func(*Stream) ([]byte, error) {
-			return b.buildAdmission(earlier, &stolen)
+			return b.buildAdmission(t.Context(), earlier, &stolen)
 		}, errDelegation},
 		"confirmation by another key": {stolen, protoPeer, func(s *Stream) ([]byte, error) {
-			return thief.buildAdmission(s, &stolen)
+			return thief.buildAdmission(t.Context(), s, &stolen)
 		}, errDelegation},
 		"a key that was not delegated": {forged, protoJoin, plain, errDelegation},
 	} {

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -41,6 +42,9 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	peer.ID = id
 	s, err := m.dial(ctx, peer, proto)
 	if err != nil {
+		if errors.Is(err, ErrWrongKey) {
+			m.lastIP.Delete(id) // another node may have the address now
+		}
 		return nil, err
 	}
 	// Look the member up again, in case it was removed during the dial. If the member is removed
@@ -50,6 +54,7 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)
 	}
 	m.members.Add(addrOf(s))
+	m.lastIP.Store(id, addrOf(s))
 	return s, nil
 }
 
@@ -71,14 +76,15 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	// Cancel the dial if the Mux is closed.
 	defer context.AfterFunc(m.ctx, cancel)()
 
-	dialer := net.Dialer{KeepAliveConfig: keepAlive}
-	conn, err := dialer.DialContext(ctx, "tcp", peer.Addr)
+	conn, err := m.connect(ctx, peer)
 	if err != nil {
 		return fail(err)
 	}
+	cert := m.cert
+	cert.PrivateKey = m.signer.WithContext(ctx)
 	tc := tls.Client(conn, &tls.Config{
 		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{m.cert},
+		Certificates: []tls.Certificate{cert},
 		NextProtos:   []string{proto},
 		// Nodes have no CA. VerifyConnection checks the pinned key instead of the chain, name and
 		// dates.

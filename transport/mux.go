@@ -27,6 +27,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
+	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -45,6 +46,7 @@ type Config struct {
 	Signer    crypto.Signer
 	Directory Directory
 	Logger    *slog.Logger
+	Network   Network // default TCP
 	// Clock is used for the validity dates of short-lived TLS certificates. The default is
 	// time.Now.
 	Clock func() time.Time
@@ -64,11 +66,13 @@ type Mux struct {
 	tcp    net.Listener
 	server *tls.Config
 	cert   tls.Certificate // self-signed certificate for the identity key
+	signer *seal.Signer    // signs with cfg.Signer
 
 	delegated atomic.Pointer[tls.Certificate] // certificate for the in-memory key that signs incoming handshakes
 	// The `untrusted` map holds a *rate.Limiter for each unapproved or quarantined member, keyed by
 	// member ID. Each limiter bounds the HSM signatures that the member can trigger by connecting.
 	untrusted sync.Map
+	lastIP    sync.Map // by member ID, the netip.Addr at which the member last authenticated
 
 	raft, peers, joiners *acceptQueue
 	forwarding           *acceptQueue // streams on which members forward client connections
@@ -82,7 +86,8 @@ type Mux struct {
 	limited        limit.Rejections
 
 	streams    registry
-	warm       spareStreams
+	warm       [2]spareStreams // a leader uses two streams per follower: for entries and for heartbeats
+	forwarders forwarders
 	rejections *rate.Limiter // rate-limits the log lines that unauthenticated peers can cause
 
 	ctx    context.Context // canceled by Close
@@ -98,6 +103,9 @@ func Listen(cfg Config) (*Mux, error) {
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Network == nil {
+		cfg.Network = TCP{}
 	}
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
@@ -118,10 +126,7 @@ func Listen(cfg Config) (*Mux, error) {
 	if err != nil {
 		return nil, err
 	}
-	// With keep-alives, a node that vanished without closing its streams is noticed after about
-	// half a minute.
-	lc := net.ListenConfig{KeepAliveConfig: keepAlive}
-	tcp, err := lc.Listen(context.Background(), "tcp", cfg.Addr)
+	tcp, err := cfg.Network.Listen(cfg.Addr)
 	if err != nil {
 		return nil, fmt.Errorf("listen on the peer port: %w", err)
 	}
@@ -129,9 +134,12 @@ func Listen(cfg Config) (*Mux, error) {
 		cfg:        cfg,
 		log:        cfg.Logger.With("component", "transport"),
 		cert:       cert,
+		signer:     seal.NewSigner(cfg.Signer),
+		forwarders: forwarders{conns: make(map[string]*grpc.ClientConn)},
 		members:    limit.NewKnownNetworks(nil),
 		rejections: rate.NewLimiter(1, 20),
 	}
+	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	if err := m.rotateDelegatedKey(); err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
@@ -141,7 +149,6 @@ func Listen(cfg Config) (*Mux, error) {
 	// Allocate twice cfg.MaxJoiners, because half of the slots are reserved for existing members.
 	// Members also open join streams, which they use to discover each other.
 	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members)
-	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{protoRaft, protoPeer, protoClients, protoJoin},
@@ -163,7 +170,9 @@ func Listen(cfg Config) (*Mux, error) {
 	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.browsers = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.forwardServer = m.newForwardServer()
-	m.warm.init()
+	for i := range m.warm {
+		m.warm[i].init()
+	}
 	m.wg.Go(func() { _ = m.forwardServer.Serve(m.forwarding) }) // Serve returns when the Mux is closed
 	m.wg.Go(m.serve)
 	m.wg.Go(m.delegateLoop)
@@ -173,8 +182,6 @@ func Listen(cfg Config) (*Mux, error) {
 // unauthenticatedCPUBurst is the CPU time that connections from one network may use in a burst.
 // Networks from which a member has authenticated are exempt.
 const unauthenticatedCPUBurst = time.Second
-
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
 // Addr returns the address of the peer port.
 func (m *Mux) Addr() net.Addr { return m.tcp.Addr() }
@@ -193,7 +200,11 @@ func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 // Drop aborts all streams from and to a member. Remove the member from the Directory first, so that
 // it cannot open new streams.
 func (m *Mux) Drop(id string) {
-	m.warm.drop(id)
+	for i := range m.warm {
+		m.warm[i].drop(id)
+	}
+	m.forwarders.drop(id)
+	m.lastIP.Delete(id)
 	if n := m.streams.abort(func(s *Stream) bool { return s.peer.ID == id }); n > 0 {
 		m.log.Info("closed the streams of a removed member", "peer", id, "streams", n)
 	}
@@ -209,7 +220,10 @@ func (m *Mux) Close() error {
 	}
 	m.pending.closeAll()
 	m.pendingMembers.closeAll()
-	m.warm.close()
+	for i := range m.warm {
+		m.warm[i].close()
+	}
+	m.forwarders.close()
 	for _, l := range []*acceptQueue{m.raft, m.peers, m.joiners, m.clients, m.browsers} {
 		_ = l.Close()
 	}
@@ -282,7 +296,7 @@ func (m *Mux) handshake(conn net.Conn) {
 		return
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: state.NegotiatedProtocol, registry: &m.streams}
-	if err := m.deliver(s, shown, deadline); err != nil {
+	if err := m.deliver(ctx, s, shown, deadline); err != nil {
 		s.abort()
 		m.logRejection(conn, err)
 	}
@@ -290,7 +304,7 @@ func (m *Mux) handshake(conn net.Conn) {
 
 // deliver registers the stream, checks again that the peer is allowed to open it, tells the peer
 // that it was admitted, and queues the stream for Accept.
-func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) error {
+func (m *Mux) deliver(ctx context.Context, s *Stream, shown *tls.Certificate, deadline time.Time) error {
 	queue := m.raft
 	switch s.proto {
 	case protoPeer:
@@ -316,6 +330,7 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 		s.expire = time.AfterFunc(m.cfg.JoinerLifetime, s.abort)
 	} else {
 		m.members.Add(from)
+		m.lastIP.LoadOrStore(s.peer.ID, from) // an address that this node has dialed is more reliable
 	}
 	if err := m.streams.add(s); err != nil {
 		return err
@@ -323,7 +338,7 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 	if again, err := m.admit(s.ConnectionState()); err != nil || again.ID != s.peer.ID {
 		return fmt.Errorf("removed while it connected: %w", ErrNotMember)
 	}
-	first, err := m.buildAdmission(s, shown)
+	first, err := m.buildAdmission(ctx, s, shown)
 	if err != nil {
 		return err
 	}

@@ -340,7 +340,7 @@ func TestDropClosesEveryStreamOfAMember(t *testing.T) {
 		ended(t, what, conn)
 	}
 	echoes(t, aToC, cFromA) // streams to other members still work
-	if a.warm.take("b") != nil {
+	if a.warm[0].take("b") != nil {
 		t.Error("a removed member has a stream in reserve")
 	}
 	if _, err := a.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrNotMember) {
@@ -839,10 +839,14 @@ func TestWarm(t *testing.T) {
 	in := accepted(b.Raft())
 	a.Warm(t.Context(), []string{"a", "b", "b", "gone"})
 	s := <-in
-	a.Warm(t.Context(), []string{"b"}) // no-op: a spare stream already exists
-	if n := count(a, protoRaft); n != 1 {
-		t.Fatalf("%d streams in reserve, want 1", n)
+	for range 2 { // the first call opens the second spare stream, and the next opens none
+		a.Warm(t.Context(), []string{"b"})
+		if n := count(a, protoRaft); n != 2 {
+			t.Fatalf("%d streams in reserve, want 2", n)
+		}
 	}
+	<-accepted(b.Raft())
+	a.warm[1].drop("b")
 	// Dial returns the spare stream even while the member's address is unreachable.
 	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
 	out, err := a.Raft().Dial("b", 10*time.Second)
@@ -858,9 +862,9 @@ func TestWarm(t *testing.T) {
 	a.Warm(t.Context(), []string{"b"})
 	s = <-in
 	s.abort()
-	a.warm.mu.Lock()
-	sp := a.warm.spares["b"]
-	a.warm.mu.Unlock()
+	a.warm[0].mu.Lock()
+	sp := a.warm[0].spares["b"]
+	a.warm[0].mu.Unlock()
 	err = <-sp.read
 	sp.read <- err
 	in = accepted(b.Raft())
@@ -875,9 +879,9 @@ func TestWarm(t *testing.T) {
 	in = accepted(b.Raft())
 	a.Warm(t.Context(), []string{"b"})
 	(<-in).abort()
-	a.warm.mu.Lock()
-	sp = a.warm.spares["b"]
-	a.warm.mu.Unlock()
+	a.warm[0].mu.Lock()
+	sp = a.warm[0].spares["b"]
+	a.warm[0].mu.Unlock()
 	err = <-sp.read
 	sp.read <- err
 	in = accepted(b.Raft())

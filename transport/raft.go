@@ -34,6 +34,11 @@ func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.
 	default:
 	}
 	again := func() (net.Conn, error) {
+		for i := range r.m.warm {
+			if s := r.m.warm[i].take(string(address)); s != nil {
+				return s, nil
+			}
+		}
 		ctx := r.m.ctx
 		if timeout > 0 {
 			var cancel context.CancelFunc
@@ -41,9 +46,6 @@ func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.
 			defer cancel()
 		}
 		return asConn(r.m.dialMember(ctx, string(address), protoRaft))
-	}
-	if s := r.m.warm.take(string(address)); s != nil {
-		return newPooled(s, again), nil
 	}
 	conn, err := again()
 	if err != nil {

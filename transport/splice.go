@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/hizo/hizo/transport/limit"
@@ -84,6 +83,7 @@ func NewSplicer(ln net.Listener, cfg SpliceConfig) *Splicer {
 		Listener: ln, cfg: cfg, log: cfg.Logger.With("component", "splice"),
 		warnings: rate.NewLimiter(1, 5), slots: limit.NewPool(cfg.MaxConns, cfg.MaxConns),
 	}
+	cfg.Mux.forwarders.used.Store(true)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.watchLeader()
 	return s
@@ -204,7 +204,7 @@ func (s *Splicer) currentPath() *path {
 		return s.path
 	}
 	if s.path != nil {
-		s.path.close()
+		s.path.end()
 		s.path = nil
 	}
 	if id == "" {
@@ -221,13 +221,14 @@ func (s *Splicer) currentPath() *path {
 	return s.path
 }
 
-// path is the route to one leader. Closing it closes all connections that were forwarded over it.
+// path is the route to one leader. Its `end` function closes all connections that were forwarded
+// over it.
 type path struct {
+	mux      *Mux
 	id, port string
 	method   string
 	ctx      context.Context
 	end      context.CancelFunc
-	shared   *grpc.ClientConn // connection to the leader's peer port; unused when forwarding to its client port
 
 	// The following fields are used only when forwarding to the leader's client port.
 	dialing sync.RWMutex // read-locked during each dial
@@ -235,33 +236,17 @@ type path struct {
 }
 
 func newPath(m *Mux, id, port string) *path {
-	p := &path{id: id, port: port, method: passMethod}
+	p := &path{mux: m, id: id, port: port, method: passMethod}
 	p.ctx, p.end = context.WithCancel(context.Background())
-	retry := backoff.DefaultConfig
-	retry.BaseDelay, retry.MaxDelay = 100*time.Millisecond, time.Second
-	var err error
-	p.shared, err = grpc.NewClient("passthrough:///"+id,
-		grpc.WithTransportCredentials(m.Credentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return asConn(m.dialMember(ctx, id, protoClients))
-		}),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: forwardTimeout}),
-		grpc.WithStaticStreamWindowSize(forwardedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
-		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
-	)
-	if err != nil {
-		panic(err) // cannot happen: the options are constant
-	}
 	if port == "" {
+		// A connection that failed earlier would reject clients until its next attempt succeeds.
+		if m.forwarder(id).GetState() == connectivity.TransientFailure {
+			m.forwarders.drop(id)
+		}
 		// connect now, so that the first client does not wait for the slow HSM-signed handshake
-		p.shared.Connect()
+		m.forwarder(id).Connect()
 	}
 	return p
-}
-
-func (p *path) close() {
-	p.end()
-	_ = p.shared.Close()
 }
 
 // forwardTimeout limits how long a client waits for this node to connect to the leader.
@@ -289,7 +274,7 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 	if !ok {
 		return fmt.Errorf("%s: %w", client.RemoteAddr(), errClientAddr)
 	}
-	call, err := p.shared.NewStream(ctx, &passDesc, p.method)
+	call, err := p.mux.forwarder(p.id).NewStream(ctx, &passDesc, p.method)
 	slow.Stop()
 	if err == nil {
 		err = call.SendMsg(wrapperspb.Bytes(appendClientAddr(nil, from.AddrPort())))
@@ -309,8 +294,7 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 func (p *path) dial(ctx context.Context) (net.Conn, error) {
 	p.dialing.RLock()
 	defer p.dialing.RUnlock()
-	d := net.Dialer{KeepAliveConfig: keepAlive}
-	conn, err := d.DialContext(ctx, "tcp", p.port)
+	conn, err := TCP{}.Dial(ctx, p.port)
 	if err == nil {
 		p.dialed.Store(conn.LocalAddr().String(), nil)
 	}

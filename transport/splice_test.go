@@ -210,14 +210,14 @@ func TestWhoMayForwardClients(t *testing.T) {
 	}
 	here.put(Peer{ID: "n0", Key: n0.Key(), Clients: true})
 	p := newPath(n0, "n1", "")
-	defer p.close()
+	defer p.end()
 	good := appendClientAddr(nil, netip.MustParseAddrPort("192.0.2.7:50000"))
 	for what, first := range map[string][]byte{
 		"nothing": {}, "too short": good[:17], "too long": append(bytes.Clone(good), 0),
 		"no port":    append(bytes.Clone(good[:16]), 0, 0),
 		"no address": make([]byte, 18), "text": []byte("192.0.2.7:50000"),
 	} {
-		call, err := p.shared.NewStream(t.Context(), &passDesc, passMethod)
+		call, err := n0.forwarder(p.id).NewStream(t.Context(), &passDesc, passMethod)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -232,7 +232,7 @@ func TestWhoMayForwardClients(t *testing.T) {
 	default:
 	}
 	// A member that loses the permission also loses its forwarded connections.
-	call, err := p.shared.NewStream(t.Context(), &passDesc, passMethod, grpc.WaitForReady(true))
+	call, err := n0.forwarder(p.id).NewStream(t.Context(), &passDesc, passMethod, grpc.WaitForReady(true))
 	if err != nil {
 		t.Fatal(err)
 	}

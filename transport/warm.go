@@ -8,7 +8,8 @@ import (
 
 // spareStreams keeps one idle Raft stream open to each other member, to speed up elections.
 // Followers have no other Raft traffic between them, so each election would otherwise start with
-// slow, HSM-signed TLS handshakes. Mux.Warm replaces broken spare streams.
+// slow, HSM-signed TLS handshakes, and none could succeed while the HSMs are down. Mux.Warm
+// replaces broken spare streams.
 type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
@@ -22,33 +23,47 @@ type spare struct {
 
 func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
 
-// Warm keeps one idle Raft stream open to each of the given members, and closes the idle streams to
-// all other nodes. It dials concurrently, and returns when all dials have finished. Call it about
-// once a second.
+// Warm opens the streams to the given members that this node needs after a change of leader, so
+// that the change needs no HSM. These are two idle Raft streams if this node may vote, and the
+// connection for forwarded clients if it has a Splicer. Warm closes the idle Raft streams to all
+// other nodes.
+//
+// Each call opens at most one stream per member, to spread the load on the HSMs. It dials
+// concurrently, and returns when all dials of Raft streams have finished. Call it about once a
+// second.
 func (m *Mux) Warm(ctx context.Context, ids []string) {
 	want := make(map[string]bool, len(ids))
 	var wg sync.WaitGroup
 	for _, id := range ids {
-		if id == m.cfg.ID || want[id] {
-			continue
+		if id != m.cfg.ID && !want[id] {
+			want[id] = true
+			wg.Go(func() { m.warmMember(ctx, id) })
 		}
-		want[id] = true
-		if m.warm.has(id) {
-			continue
-		}
-		wg.Go(func() {
-			s, err := m.dialMember(ctx, id, protoRaft)
-			if err != nil {
-				m.log.Debug("no stream in reserve", "peer", id, "error", err)
-				return
-			}
-			m.warm.put(id, s)
-		})
 	}
-	for _, id := range m.warm.others(want) {
-		m.warm.drop(id)
+	for i := range m.warm {
+		for _, id := range m.warm[i].others(want) {
+			m.warm[i].drop(id)
+		}
 	}
 	wg.Wait()
+}
+
+func (m *Mux) warmMember(ctx context.Context, id string) {
+	self, _ := m.cfg.Directory.Peer(m.cfg.ID)
+	for i := range m.warm {
+		if !self.Raft || m.warm[i].has(id) {
+			continue
+		}
+		if s, err := m.dialMember(ctx, id, protoRaft); err != nil {
+			m.log.Debug("no stream in reserve", "peer", id, "error", err)
+		} else {
+			m.warm[i].put(id, s)
+		}
+		return
+	}
+	if peer, _ := m.cfg.Directory.Peer(id); peer.Raft && m.forwarders.used.Load() { // only voters can lead
+		m.forwarder(id).Connect()
+	}
 }
 
 func (w *spareStreams) has(id string) bool {

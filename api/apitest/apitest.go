@@ -116,12 +116,15 @@ func Start(t testing.TB, opts Options) *Cluster {
 	if c.opts.Loopback == "" {
 		c.opts.Loopback = clustertest.Loopback()
 	}
+	if c.opts.Network == nil {
+		c.opts.Network = transport.TCP{}
+	}
 	listeners := make(map[string]net.Listener)
 	c.opts.ClientAddr = func(id string) string {
 		if addr, ok := c.addrs[id]; ok {
 			return addr
 		}
-		l, err := net.Listen("tcp", c.opts.Loopback+":0")
+		l, err := c.opts.Network.Listen(c.opts.Loopback + ":0")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -186,7 +189,7 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	c.T.Helper()
 	if l == nil {
 		var err error
-		if l, err = net.Listen("tcp", c.addrs[n.ID]); err != nil {
+		if l, err = c.opts.Network.Listen(c.addrs[n.ID]); err != nil {
 			c.T.Fatalf("listen for the clients of %s: %v", n.ID, err)
 		}
 	}
@@ -292,6 +295,9 @@ func (c *Cluster) Client() *client.Client { return c.connect(client.Config{Addrs
 func (c *Cluster) connect(cfg client.Config) *client.Client {
 	c.T.Helper()
 	cfg.CA = c.CA
+	if _, tcp := c.opts.Network.(transport.TCP); !tcp {
+		cfg.Dial = c.opts.Network.Dial
+	}
 	cl, err := client.New(cfg)
 	if err != nil {
 		c.T.Fatal(err)

@@ -11,17 +11,17 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/requestid"
 )
 
 // NewRequestID returns a new ID for a mutation: a UUIDv7 (RFC 9562, section 5.7) in its
 // 36-character text form.
-func NewRequestID() string { return uuid.Must(uuid.NewV7()).String() }
+func NewRequestID() string { return requestid.New() }
 
 // WithRequestID returns a context whose calls use the given request ID instead of a new one. The ID
 // comes from NewRequestID or from UnknownOutcomeError.RequestID. Use it to retry a mutation whose

@@ -87,7 +87,7 @@ func TestReadinessGivesReasons(t *testing.T) {
 	s := listen(t, first.ID)
 	await(t, s, observe.Starting)
 	alive(t, s)
-	s.Attach(first, nil, nil)
+	s.Attach(first, nil)
 	await(t, s, observe.NotInitialized)
 	alive(t, s)
 	c.Init()
@@ -152,7 +152,7 @@ func TestHangingStateIsNotAlive(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	node := &hanging{Node: c.Nodes[0].Node, release: make(chan struct{}), asked: make(chan struct{}, 16)}
 	s := listen(t, "n1")
-	s.Attach(node, nil, nil)
+	s.Attach(node, nil)
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		if s.IsResponsive(ctx) {

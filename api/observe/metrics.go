@@ -60,7 +60,6 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	g.setByLabel("hizo_build_info", "Always 1. The label is the version of hizod.", "version",
 		map[string]int{s.cfg.Version: 1})
 	g.collectReadiness(r)
-	g.collectSeal(&s.sealHealth)
 	node := s.node.Load()
 	if node == nil || s.stopping.Load() {
 		return
@@ -109,20 +108,16 @@ func (g gauges) collectReadiness(r Readiness) {
 	g.setByLabel("hizo_not_ready", "1 for each reason why this node is not ready.", "reason", reasons)
 }
 
-func (g gauges) collectSeal(h *sealHealth) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !h.checked {
-		return
-	}
-	g.setBool("hizo_seal_healthy", "1 if the seal (HSM or key file) passed its last health check, or was only busy.",
-		h.ok)
+func (g gauges) collectSeal(h cluster.SealHealth) {
+	g.setBool("hizo_seal_healthy",
+		"1 if the seal (HSM or key file) works or is only busy; 0 after two failed checks in a row.", !h.Failing())
 	g.setBool("hizo_seal_busy", "1 if the last health check of the seal timed out while the seal served other calls.",
-		h.busy)
-	g.set("hizo_seal_check_duration_seconds", "Duration of the last health check of the seal.", h.took.Seconds())
+		h.Busy)
+	g.set("hizo_seal_check_duration_seconds", "Duration of the last health check of the seal.", h.Took.Seconds())
 }
 
 func (g gauges) collectStatus(st cluster.Status) {
+	g.collectSeal(st.SealHealth)
 	g.setBool("hizo_initialized", "1 once this node belongs to a cluster.", st.Initialized)
 	g.setBool("hizo_sealed", "1 while this node holds no keys.", st.Sealed)
 	g.setBool("hizo_sealed_manually", "1 if the cluster was sealed with hizo cluster seal.", st.SealedFlag)

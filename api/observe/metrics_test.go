@@ -75,7 +75,7 @@ func TestMetricsOfACluster(t *testing.T) {
 	watch := make(map[string]*observe.Server)
 	for _, n := range c.Nodes {
 		s := listen(t, n.ID)
-		s.Attach(n.Node, n.Seal, prometheus.Gatherers{n.Metrics, c.Server(n.ID).Metrics, leaderTaskMetrics(t)})
+		s.Attach(n.Node, prometheus.Gatherers{n.Metrics, c.Server(n.ID).Metrics, leaderTaskMetrics(t)})
 		await(t, s, "")
 		watch[n.ID] = s
 	}
@@ -99,10 +99,6 @@ func TestMetricsOfACluster(t *testing.T) {
 		t.Fatal("a wrong password logged in")
 	}
 	leader := c.Leader()
-	c.Await("the first health check of the seal", func() bool {
-		families, _ := scrape(t, watch[leader.ID])
-		return families["hizo_seal_healthy"] != nil
-	})
 	families, body := scrape(t, watch[leader.ID])
 
 	for _, tt := range []struct {
@@ -238,7 +234,7 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	n := c.Leader()
 	s := listen(t, n.ID)
-	s.Attach(n.Node, n.Seal, nil)
+	s.Attach(n.Node, nil)
 	check := func(engineers float64, enrolled bool) {
 		t.Helper()
 		families, _ := scrape(t, s)

@@ -55,8 +55,7 @@ type Server struct {
 	addr net.Addr
 	lag  *lagTracker
 
-	sealHealth sealHealth
-	counts     countCache
+	counts countCache
 
 	node     atomic.Pointer[attached]
 	stopping atomic.Bool
@@ -117,15 +116,11 @@ func Listen(cfg Config) (*Server, error) {
 // Addr returns the address of the listener.
 func (s *Server) Addr() string { return s.addr.String() }
 
-// Attach starts observing a node that has finished starting. Call it once. The seal device's health
-// is checked every 10 s, and the given metrics are added to /metrics until Stopping is called. The
-// `seal` and `metrics` arguments may be nil.
-func (s *Server) Attach(node Node, seal Seal, metrics prometheus.Gatherer) {
+// Attach starts observing a node that has finished starting. Call it once. The given metrics, which
+// may be nil, are added to /metrics until Stopping is called.
+func (s *Server) Attach(node Node, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)
-	if seal != nil {
-		s.pollers.Go(func() { s.sealHealth.run(s.ctx, seal) })
-	}
 	s.pollers.Go(func() { s.lag.run(s.ctx, a) })
 }
 

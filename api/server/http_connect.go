@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"github.com/google/uuid"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/requestid"
 )
 
 // This file serves every method over the Connect protocol (https://connectrpc.com/docs/protocol).
@@ -48,7 +48,7 @@ func (s *Server) connectRoute(m *rpc) route {
 			return
 		}
 		if m.changes && r.Header.Values(hizov1.MetaRequestID) == nil { // generate a request ID, because a shell script cannot easily create a UUIDv7
-			id := uuid.Must(uuid.NewV7()).String()
+			id := requestid.New()
 			x.Header().Set(hizov1.MetaRequestID, id)
 			r.Header.Set(hizov1.MetaRequestID, id)
 			r = r.WithContext(metadata.NewIncomingContext(r.Context(), metadataOf(r.Header, false)))

@@ -17,6 +17,7 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"google.golang.org/grpc"
 
 	"google.golang.org/grpc/reflection"
@@ -142,6 +143,9 @@ func New(c Config) *Server {
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
 	s.resumed = limit.NewPacer()
 	s.queues = newConnQueues(&s.limits, s.knownNetworks)
+	promauto.With(c.Metrics).NewCounterFunc(prometheus.CounterOpts{
+		Name: "hizo_issuer_fetch_failures_total", Help: "Failed fetches of the public keys of identity providers.",
+	}, func() float64 { return float64(s.federation.FetchFailures()) })
 	s.gate = gate.New(gate.Config{
 		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics,
 		KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,

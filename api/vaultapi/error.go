@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/google/uuid"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/requestid"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
@@ -87,7 +87,7 @@ const (
 func mutate[In, Out any](
 	ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In,
 ) (Out, error) {
-	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String())
+	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, requestid.New())
 	out, err := call(ctx, in)
 	if err == nil || !isOutcomeUnknown(err) {
 		return out, err

@@ -11,9 +11,8 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/google/uuid"
-
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/requestid"
 )
 
 //go:embed templates assets
@@ -23,7 +22,7 @@ func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
 		"link": link, "command": command, "join": strings.Join, "errorMessage": errorMessage,
 		"identityCommand": identityCommand,
-		"requestID":       func() string { return uuid.Must(uuid.NewV7()).String() },
+		"requestID":       requestid.New,
 		"unix":            func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
 		"quoted":          func(text string) []string { return strings.Split(text, "`") },
 		"odd":             func(n int) bool { return n%2 == 1 },

@@ -75,6 +75,7 @@ type Options struct {
 	ClientAddr      func(id string) string // returns a node's client address; default: an unresolvable host name
 	ClientNames     []string               // extra names for the client-facing certificates; read whenever a node starts
 	Loopback        string                 // IP address on which the nodes listen; default: the result of Loopback
+	Network         transport.Network      // network of the nodes and their clients; default TCP
 	// Levels maps node IDs to the highest feature level that the node supports. It is read whenever
 	// a node starts.
 	Levels map[string]uint32
@@ -468,7 +469,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 	log := c.opts.Logger.With("node", n.ID)
 	var err error
 	n.Mux, err = transport.Listen(transport.Config{
-		Addr: addr, ID: n.ID, Signer: n.Seal.Identity(), Directory: directory, Logger: log,
+		Addr: addr, ID: n.ID, Signer: n.Seal.Identity(), Directory: directory, Logger: log, Network: c.opts.Network,
 	})
 	if err != nil {
 		c.T.Fatalf("listen %s: %v", n.ID, err)

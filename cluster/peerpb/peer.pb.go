@@ -26,8 +26,10 @@ const (
 )
 
 type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Brief         bool                   `protobuf:"varint,1,opt,name=brief,proto3" json:"brief,omitempty"` // if set, the response omits the deals field, which needs an HSM call
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If set, the response omits serving_key and preferred. Only a voter may send other requests.
+	Brief         bool `protobuf:"varint,1,opt,name=brief,proto3" json:"brief,omitempty"`
+	Deals         bool `protobuf:"varint,2,opt,name=deals,proto3" json:"deals,omitempty"` // asks for the deals field, which is the only one that needs the HSM
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -69,6 +71,13 @@ func (x *StatusRequest) GetBrief() bool {
 	return false
 }
 
+func (x *StatusRequest) GetDeals() bool {
+	if x != nil {
+		return x.Deals
+	}
+	return false
+}
+
 type StatusReply struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Sealed  bool                   `protobuf:"varint,1,opt,name=sealed,proto3" json:"sealed,omitempty"`
@@ -77,7 +86,8 @@ type StatusReply struct {
 	DiskLow bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"` // the node has too little disk space to lead
 	// the node's public key (PKIX) for TLS with clients; the leader issues a certificate for it
 	ServingKey    []byte `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"`
-	Preferred     bool   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"` // the node is currently a preferred leader (see Config.PreferredLeader)
+	Preferred     bool   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"`                                // the node is currently a preferred leader (see Config.PreferredLeader)
+	SealFailingMs int64  `protobuf:"varint,7,opt,name=seal_failing_ms,json=sealFailingMs,proto3" json:"seal_failing_ms,omitempty"` // how long the node's seal device has been failing; 0 if it works
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +162,13 @@ func (x *StatusReply) GetPreferred() bool {
 		return x.Preferred
 	}
 	return false
+}
+
+func (x *StatusReply) GetSealFailingMs() int64 {
+	if x != nil {
+		return x.SealFailingMs
+	}
+	return 0
 }
 
 type WantsLeadRequest struct {
@@ -311,6 +328,7 @@ type ClockRequest struct {
 	// Optional version of the replicated state (fsm.Store.ClockState). The called node waits until it
 	// has reached this version, and signs the version along with the time.
 	State         []byte `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	Sign          bool   `protobuf:"varint,2,opt,name=sign,proto3" json:"sign,omitempty"` // asks for a signature even without a state, as proof that the HSM works
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -352,10 +370,18 @@ func (x *ClockRequest) GetState() []byte {
 	return nil
 }
 
+func (x *ClockRequest) GetSign() bool {
+	if x != nil {
+		return x.Sign
+	}
+	return false
+}
+
 type ClockReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Time  int64                  `protobuf:"varint,1,opt,name=time,proto3" json:"time,omitempty"` // Unix milliseconds
-	// signature by the node's identity key over the cluster ID, node ID, time and requested state
+	// signature by the node's identity key over the cluster ID, node ID, time and requested state;
+	// empty unless the request has a state or asks for a signature
 	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1622,9 +1648,10 @@ var File_peerpb_peer_proto protoreflect.FileDescriptor
 
 const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\"%\n" +
+	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\";\n" +
 	"\rStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xaf\x01\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\x12\x14\n" +
+	"\x05deals\x18\x02 \x01(\bR\x05deals\"\xd7\x01\n" +
 	"\vStatusReply\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +
@@ -1632,14 +1659,16 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1f\n" +
 	"\vserving_key\x18\x05 \x01(\fR\n" +
 	"servingKey\x12\x1c\n" +
-	"\tpreferred\x18\x06 \x01(\bR\tpreferred\"\x12\n" +
+	"\tpreferred\x18\x06 \x01(\bR\tpreferred\x12&\n" +
+	"\x0fseal_failing_ms\x18\a \x01(\x03R\rsealFailingMs\"\x12\n" +
 	"\x10WantsLeadRequest\"&\n" +
 	"\x0eWantsLeadReply\x12\x14\n" +
 	"\x05wants\x18\x01 \x01(\bR\x05wants\"\x11\n" +
 	"\x0fKeepLeadRequest\"\x0f\n" +
-	"\rKeepLeadReply\"$\n" +
+	"\rKeepLeadReply\"8\n" +
 	"\fClockRequest\x12\x14\n" +
-	"\x05state\x18\x01 \x01(\fR\x05state\">\n" +
+	"\x05state\x18\x01 \x01(\fR\x05state\x12\x12\n" +
+	"\x04sign\x18\x02 \x01(\bR\x04sign\">\n" +
 	"\n" +
 	"ClockReply\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1c\n" +

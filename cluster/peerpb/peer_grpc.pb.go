@@ -44,7 +44,7 @@ const (
 type PeersClient interface {
 	// Status returns the state of the called node.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error)
-	// Clock returns the time of the called node's clock, signed.
+	// Clock returns the time of the called node's clock. It uses the HSM only for a signed reading.
 	Clock(ctx context.Context, in *ClockRequest, opts ...grpc.CallOption) (*ClockReply, error)
 	// WantsLead asks whether the called node is a preferred leader and could lead now.
 	WantsLead(ctx context.Context, in *WantsLeadRequest, opts ...grpc.CallOption) (*WantsLeadReply, error)
@@ -217,7 +217,7 @@ func (c *peersClient) Activate(ctx context.Context, in *ActivateRequest, opts ..
 type PeersServer interface {
 	// Status returns the state of the called node.
 	Status(context.Context, *StatusRequest) (*StatusReply, error)
-	// Clock returns the time of the called node's clock, signed.
+	// Clock returns the time of the called node's clock. It uses the HSM only for a signed reading.
 	Clock(context.Context, *ClockRequest) (*ClockReply, error)
 	// WantsLead asks whether the called node is a preferred leader and could lead now.
 	WantsLead(context.Context, *WantsLeadRequest) (*WantsLeadReply, error)

@@ -55,9 +55,9 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err 
 }
 
 // Attach connects the probes and metrics to the node.
-func (o observability) Attach(node *cluster.Node, seal observe.Seal, metrics prometheus.Gatherer) {
+func (o observability) Attach(node *cluster.Node, metrics prometheus.Gatherer) {
 	if o.Server != nil {
-		o.Server.Attach(node, seal, metrics)
+		o.Server.Attach(node, metrics)
 	}
 }
 

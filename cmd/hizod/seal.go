@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -67,16 +66,4 @@ func writeIdentity(dataDir string, s seal.Seal) error {
 		return fmt.Errorf("identity file: %w", err)
 	}
 	return os.Chmod(path, 0o644)
-}
-
-// stopAtRejectedPIN shuts the running node down if the HSM rejects the PIN. A restart is needed in
-// that case, because the node reads the PIN file only at startup.
-func stopAtRejectedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
-	if token, ok := s.(interface{ Rejected() <-chan error }); ok {
-		select {
-		case err := <-token.Rejected():
-			stop(err)
-		case <-ctx.Done():
-		}
-	}
 }

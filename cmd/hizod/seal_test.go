@@ -25,6 +25,7 @@ type tokenNode struct {
 	module       *quirktest.Module
 	cfg          *config.Config
 	config, conf string // text of the node's configuration, and path of SoftHSM2's configuration file
+	kill         func() // ends the process that was started last
 }
 
 func newTokenNode(t *testing.T) *tokenNode {
@@ -76,7 +77,8 @@ func (n *tokenNode) start(command string) (fails func(words string), output func
 	cmd := exec.CommandContext(ctx, program, append(strings.Fields(command), "--config", config)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), softhsm.ConfEnv+"="+n.conf), log, log
 	n.must(cmd.Start())
-	n.t.Cleanup(func() { cancel(); _ = cmd.Wait() })
+	n.kill = func() { cancel(); _ = cmd.Wait() }
+	n.t.Cleanup(n.kill)
 	output = func() string { return n.read(log.Name()) }
 	return func(words string) {
 		n.t.Helper()
@@ -128,11 +130,15 @@ func TestTokenFaults_Slow(t *testing.T) {
 	n.must(os.WriteFile(token.PINFile, []byte(pin), 0o600))
 
 	t.Log("the token comes back to the running node with another PIN")
-	fails, output := n.start("server")
+	_, output := n.start("server")
 	await(t, "the node to unseal itself", func() bool { return strings.Contains(output(), "unsealed") })
 	logins = n.module.Logins()
 	n.module.Set("changed-pin", "device-error")
-	fails("rejected the PIN")
+	await(t, "the node to stay up and report its seal", func() bool {
+		_, report, _ := strings.Cut(output(), "the seal is not responding")
+		return strings.Contains(report, "rejected the PIN")
+	})
+	n.kill()
 	n.fails("has not changed", "server")
 	if tries := n.module.Logins() - logins; tries != 1 {
 		t.Errorf("the old PIN was tried %d times", tries)

@@ -149,7 +149,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
-	watch.Attach(node, s, metrics)
+	watch.Attach(node, metrics)
 	running, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	listener, err := listenClients(cfg, log, node, mux)
@@ -174,7 +174,6 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		}
 	}()
 	go boot.removeOnceInitialized(running, log, node)
-	go stopAtRejectedPIN(running, s, cancel)
 	go manager.follow(running, node.Status)
 
 	<-running.Done()

@@ -86,7 +86,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The HSM of {{ $labels.instance }} is unreachable'
-          description: 'Until it is back, this node accepts no connections and cannot lead; a restarted node stays sealed.'
+          description: 'The node keeps serving, but cannot reconnect to other nodes. Do not restart it until the HSM is back: docs/outages.md.'
+      - alert: HizoSealsDown
+        expr: 'sum by (job) (hizo_seal_healthy) * 2 <= count by (job) (hizo_seal_healthy)'
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'The HSMs of at least half of the nodes are unreachable'
+          description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/outages.md.'
+      - alert: HizoIssuerUnreachable
+        expr: 'sum by (job) (increase(hizo_issuer_fetch_failures_total[15m])) > 0'
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The keys of an identity provider cannot be fetched'
+          description: 'Cached keys last 12 hours, or until the leader changes. The leader''s log names the provider.'
       - alert: HizoClockSkew
         expr: 'abs(hizo_clock_skew_seconds) > 1'
         for: 5m

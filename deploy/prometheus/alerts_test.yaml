@@ -139,3 +139,18 @@ tests:
             exp_annotations:
               summary: 'n1 keeps 80% of the log that it may keep for a member that is behind'
               description: 'Above the limit, that member is sent the whole state again. hizo cluster members names it. Repair or remove it, or raise raft.catch_up_mib.'
+  - name: one seal fails, and then all
+    interval: 15s
+    input_series:
+      - {series: 'hizo_seal_healthy{job="hizo",instance="n1"}', values: '0x80'}
+      - {series: 'hizo_seal_healthy{job="hizo",instance="n2"}', values: '1x40 0x40'}
+      - {series: 'hizo_seal_healthy{job="hizo",instance="n3"}', values: '1x40 0x40'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: HizoSealsDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: HizoSealsDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: hizo}
+            exp_annotations:
+              summary: The HSMs of at least half of the nodes are unreachable
+              description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/outages.md.'

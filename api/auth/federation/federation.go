@@ -47,6 +47,10 @@ func New(log *slog.Logger) *Federation {
 	return &Federation{fetcher: issuer.NewFetcher(time.Now, log), log: log}
 }
 
+// FetchFailures returns how many fetches of public keys have failed, over all issuers and the
+// single sign-on provider.
+func (f *Federation) FetchFailures() uint64 { return f.fetcher.Failures() }
+
 // Close stops the background fetches of the issuers' public keys.
 func (f *Federation) Close() { f.fetcher.Close() }
 

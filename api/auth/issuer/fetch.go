@@ -15,6 +15,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,10 +32,13 @@ const (
 	freshFor = 15 * time.Minute
 	// cached keys older than this are dropped, because the issuer may have revoked them
 	staleAfter = 12 * time.Hour
-	// maxWaiting limits the number of logins that wait for one key fetch. It must allow for a burst
-	// of logins on a new leader, which has no cached keys yet.
-	maxWaiting   = 1024
-	maxRedirects = 3
+	// maxWaiting limits the logins that wait for key fetches, over all issuers. It must allow for a
+	// burst of logins on a new leader, which has no cached keys yet. It must also leave half of a
+	// node's slots for unauthenticated calls to other logins.
+	maxWaiting = 512
+	// maxWaitingFailed limits the logins that wait for an issuer whose last fetch has failed.
+	maxWaitingFailed = 4
+	maxRedirects     = 3
 )
 
 // Fetcher fetches key sets in the background. All issuers of a server share one Fetcher.
@@ -44,6 +48,9 @@ type Fetcher struct {
 	log   *slog.Logger
 	clock func() time.Time
 
+	waiting  chan struct{} // semaphore for the logins that wait for a fetch
+	failures atomic.Uint64
+
 	mu     sync.Mutex
 	closed bool
 	wg     sync.WaitGroup
@@ -52,10 +59,13 @@ type Fetcher struct {
 // NewFetcher returns a Fetcher, which the caller must close. The `clock` function must return this
 // node's local time, not the cluster's replicated time.
 func NewFetcher(clock func() time.Time, log *slog.Logger) *Fetcher {
-	f := &Fetcher{log: log, clock: clock}
+	f := &Fetcher{log: log, clock: clock, waiting: make(chan struct{}, maxWaiting)}
 	f.ctx, f.stop = context.WithCancel(context.Background())
 	return f
 }
+
+// Failures returns the number of fetches that have failed.
+func (f *Fetcher) Failures() uint64 { return f.failures.Load() }
 
 // Close cancels all fetches and waits for them to return.
 func (f *Fetcher) Close() {
@@ -204,6 +214,7 @@ func (r *remote) stopWaiting() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.waiting--
+	<-r.fetcher.waiting
 }
 
 // lookup returns the cached keys, an error, or a channel that is closed when the running fetch
@@ -227,13 +238,18 @@ func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) 
 		return nil, nil, reject(NoKeys)
 	case r.flight == nil && !due:
 		return nil, nil, reject(UnknownKey)
-	case r.waiting >= maxWaiting:
+	case r.failure != "" && r.waiting >= maxWaitingFailed:
 		return nil, nil, reject(NoKeys)
 	case r.flight == nil && !r.fetch(now):
 		return nil, nil, reject(NoKeys)
 	}
-	r.waiting++
-	return nil, r.flight, nil
+	select {
+	case r.fetcher.waiting <- struct{}{}:
+		r.waiting++
+		return nil, r.flight, nil
+	default:
+		return nil, nil, reject(NoKeys)
+	}
 }
 
 // fetch starts fetching the keys in the background. The caller must hold r.mu.
@@ -244,6 +260,7 @@ func (r *remote) fetch(now time.Time) bool {
 		defer cancel()
 		keys, err := r.load(ctx)
 		if err != nil && r.fetcher.ctx.Err() == nil {
+			r.fetcher.failures.Add(1)
 			r.fetcher.log.Warn("the keys of an issuer cannot be fetched", "issuer", r.conf.URL, "error", reasonOf(err))
 		}
 		r.mu.Lock()

@@ -140,6 +140,39 @@ func TestUnreachableIssuer(t *testing.T) {
 	p.want(t, "back", "believed", 2)
 }
 
+// Once a fetch has failed, only four logins wait for the next one.
+func TestFewWaitForAFailedIssuer(t *testing.T) {
+	ci := issuertest.New(t)
+	ci.SetHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	p := fetching(t, ci, nil)
+	p.want(t, "refused", string(issuer.NoKeys), 0)
+	release := make(chan struct{})
+	ci.SetHandler(func(w http.ResponseWriter, r *http.Request) {
+		<-release
+		ci.Serve(w, r)
+	})
+	p.clock.add(10 * time.Second)
+	token := must(issuer.Parse(ci.GitHub(audience, nil)))
+	results := make(chan error, 20)
+	for range cap(results) {
+		go func() {
+			_, err := p.Verify(t.Context(), token, time.Now())
+			results <- err
+		}()
+	}
+	for range cap(results) - 4 {
+		if err := <-results; why(err) != string(issuer.NoKeys) {
+			t.Errorf("a login that did not wait: %v", err)
+		}
+	}
+	close(release)
+	for range 4 {
+		if err := <-results; err != nil {
+			t.Errorf("a login that waited: %v", err)
+		}
+	}
+}
+
 // TestWaitingIsBounded checks that a limited number of logins wait for a hanging issuer, and that
 // each stops waiting when its context is canceled.
 func TestWaitingIsBounded(t *testing.T) {
@@ -155,20 +188,20 @@ func TestWaitingIsBounded(t *testing.T) {
 	p := fetching(t, ci, nil)
 	token := must(issuer.Parse(ci.GitHub(audience, nil)))
 	ctx, cancel := context.WithCancel(t.Context())
-	results := make(chan error, 1024+14)
+	results := make(chan error, 512+14)
 	for range cap(results) {
 		go func() {
 			_, err := p.Verify(ctx, token, time.Now())
 			results <- err
 		}()
 	}
-	for range 14 { // 1024 logins wait; the other 14 fail immediately
+	for range 14 { // 512 logins wait; the other 14 fail immediately
 		if err := <-results; why(err) != string(issuer.NoKeys) {
 			t.Errorf("%v", err)
 		}
 	}
 	cancel()
-	for range 1024 {
+	for range 512 {
 		if err := <-results; !errors.Is(err, context.Canceled) {
 			t.Errorf("%v", err)
 		}

@@ -88,7 +88,7 @@ func federatedLogin(
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
 	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
 		// the login may be retried, so clear the results of any earlier attempt
-		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked
+		l.Proof, l.DenialReason, l.DenialError, l.Account.Name = nil, "", nil, asked
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := f.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
@@ -99,6 +99,12 @@ func federatedLogin(
 		l.Claims = auditClaims(e, found)
 		if why, ok := issuer.Reason(err); ok {
 			l.DenialReason = string(why)
+			if why == issuer.NoKeys {
+				// Clients stop serving when their credential is rejected, so an outage of the
+				// provider must not look like that.
+				l.DenialError = apierror.Newf(hizov1.ReasonTarget,
+					"%s, so the credential was not checked: try again, and see `hizo auth issuer list`", why)
+			}
 			return false, nil
 		}
 		if err != nil {

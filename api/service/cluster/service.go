@@ -240,6 +240,11 @@ func warnings(st cluster.Status) []string {
 		if !m.Approved {
 			waiting++
 		}
+		if m.SealFailingFor > 0 {
+			out = append(out, fmt.Sprintf(
+				"the seal of %s has been failing for %v: see its log, and do not restart it until the seal works",
+				m.ID, m.SealFailingFor.Round(time.Second)))
+		}
 		if st.Leader.ID == "" && m.Voter && m.MissingFromGossip {
 			out = append(out, fmt.Sprintf("the cluster has no leader, and the voter %s is missing", m.ID))
 		}

@@ -45,6 +45,8 @@ type Config struct {
 	Metrics prometheus.Registerer // if nil, no metrics are registered
 }
 
+const removeTimeout = 5 * time.Second
+
 // ErrBusy means that another backup is in progress.
 var ErrBusy = errors.New("a backup is already in progress: wait for it (hizo backup list)")
 
@@ -143,8 +145,10 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	}
 	if err := s.verify(ctx, n, name); err != nil {
 		// Remove the file that failed verification, so that the retention policy does not count it
-		// as a good backup.
-		err = errors.Join(err, s.cfg.Destination.Remove(context.WithoutCancel(ctx), name))
+		// as a good backup. Shutdown waits for this, so a hung destination gets only a few seconds.
+		removing, cancel := context.WithTimeout(context.WithoutCancel(ctx), removeTimeout)
+		defer cancel()
+		err = errors.Join(err, s.cfg.Destination.Remove(removing, name))
 		return fsm.Backup{}, &DestinationError{
 			fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err),
 		}

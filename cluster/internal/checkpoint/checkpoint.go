@@ -116,7 +116,7 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 	if err := cm.head.Store(ctx, head{Origin: cp.Origin, Size: cp.Size, Root: cp.Root}); err != nil {
 		return nil, err
 	}
-	signature, err := identity.Sign(cm.cfg.Seal.Identity(), cp.NoteText())
+	signature, err := identity.Sign(cm.replica.Signer.WithContext(ctx), cp.NoteText())
 	if err != nil {
 		return nil, fmt.Errorf("sign the checkpoint: %w", err)
 	}

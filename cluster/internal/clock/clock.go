@@ -15,8 +15,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/identity"
@@ -40,11 +38,10 @@ type Monitor struct {
 	log     *slog.Logger
 	store   *fsm.Store
 
-	Sign  func(message []byte) ([]byte, error)                                         // signs a message with this node's identity key
-	Fetch func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls Read on another node
-	began time.Time                                                                    // reference point for monotonic time
-
-	signFailures rate.Sometimes // limits how often a failure to sign a clock reading is logged
+	// Sign signs a message with this node's identity key, and Fetch calls Read on another node.
+	Sign  func(ctx context.Context, message []byte) ([]byte, error)
+	Fetch func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error)
+	began time.Time // reference point for monotonic time
 
 	offset atomic.Int64 // the value that the Offset method returns, in milliseconds
 	// confirmed is the result of wallOffset at the last time that a majority of the voters agreed
@@ -56,9 +53,9 @@ type Monitor struct {
 func NewMonitor(r *replica.Replica) *Monitor {
 	return &Monitor{
 		replica: r, cfg: r.Config, log: r.Log, store: r.Store,
-		began: time.Now(), signFailures: rate.Sometimes{Interval: time.Second},
-		Sign: func(message []byte) ([]byte, error) {
-			return identity.Sign(r.Config.Seal.Identity(), message)
+		began: time.Now(),
+		Sign: func(ctx context.Context, message []byte) ([]byte, error) {
+			return identity.Sign(r.Signer.WithContext(ctx), message)
 		},
 		Fetch: func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
 			reply, err := r.Peers.Client(id).Clock(ctx, &peerpb.ClockRequest{State: state})
@@ -86,14 +83,24 @@ func (mon *Monitor) stepped(now int64) bool {
 	return mon.wallOffset(now)-mon.confirmed.Load() > MaxSkew.Milliseconds()
 }
 
-// Read returns a signed reading of this node's clock.
+// Read returns a reading of this node's clock. With a `state` argument it is ReadSigned. Without
+// one the reading is not signed, so that comparing clocks needs no HSM: such a reading never enters
+// the log, and the stream to the caller is authenticated.
+func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
+	if len(state) > 0 {
+		return mon.ReadSigned(ctx, state)
+	}
+	return fsm.ClockReading{Node: mon.cfg.ID, Time: mon.cfg.Clock().UnixMilli()}, nil
+}
+
+// ReadSigned returns a reading of this node's clock that its HSM has signed.
 //
 // The optional `state` argument identifies a version of the replicated state (see
-// fsm.Store.ClockState). Read waits up to ReadTimeout for this node to reach that version, and
-// signs the version along with the time. A leader therefore cannot save readings and replay them
-// later.
-func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
-	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+// fsm.Store.ClockState). ReadSigned waits up to ReadTimeout for this node to reach that version,
+// and signs the version along with the time. A leader therefore cannot save readings and replay
+// them later.
+func (mon *Monitor) ReadSigned(ctx context.Context, state []byte) (fsm.ClockReading, error) {
+	waiting, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
 	for len(state) > 0 {
 		changed := mon.store.Changed()
@@ -102,9 +109,9 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 		}
 		select {
 		case <-changed:
-		case <-ctx.Done():
+		case <-waiting.Done():
 			return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w",
-				ctx.Err())
+				waiting.Err())
 		}
 	}
 	cl, ok := mon.store.Cluster()
@@ -113,9 +120,8 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 	}
 	r := fsm.ClockReading{Node: mon.cfg.ID, Time: mon.cfg.Clock().UnixMilli()}
 	var err error
-	r.Signature, err = mon.Sign(r.Message(cl.ID, state))
+	r.Signature, err = mon.Sign(ctx, r.Message(cl.ID, state))
 	if err != nil {
-		mon.signFailures.Do(func() { mon.log.Warn("this node's HSM does not sign", "error", err) })
 		return fsm.ClockReading{}, fmt.Errorf("sign the clock reading: %w", err)
 	}
 	return r, nil
@@ -124,7 +130,7 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 // Comparison is the result of one round of clock readings.
 type Comparison struct {
 	voters   int                // number of voters in Raft's configuration
-	readings []fsm.ClockReading // verified readings in order of arrival, the local reading first
+	readings []fsm.ClockReading // readings in order of arrival, the local reading first
 	offsets  map[string]int64   // each node's offset from the local clock, in milliseconds
 }
 
@@ -208,7 +214,10 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 			}
 			// Assume that the reading was taken in the middle of the round trip.
 			middle := setting + (start+time.Since(mon.began)).Milliseconds()/2
-			results <- response{r, r.Time - middle, replica.VerifySignature(m, r.Message(cl.ID, state), r.Signature)}
+			if len(state) > 0 {
+				err = replica.VerifySignature(m, r.Message(cl.ID, state), r.Signature)
+			}
+			results <- response{r, r.Time - middle, err}
 		}()
 	}
 	var errs []error
@@ -253,7 +262,10 @@ func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Resul
 	if err := mon.replica.Proposer.Drain(ctx); err != nil {
 		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", err)
 	}
-	c, err := mon.collectProof(ctx)
+	// All other records wait meanwhile, so do not wait long for a hung HSM.
+	proving, cancel := context.WithTimeout(ctx, 2*ReadTimeout)
+	defer cancel()
+	c, err := mon.collectProof(proving)
 	if err != nil {
 		return fsm.Result{}, err
 	}
@@ -382,13 +394,9 @@ func (t *Task) Run(ctx context.Context) {
 			continue
 		case <-check.C:
 		}
-		c, err := t.monitor.Compare(ctx, nil)
-		if err != nil || ctx.Err() != nil {
-			// Keep accepting records although the check failed. A leader that cannot reach a
-			// majority commits nothing, and soon steps down.
-			continue
-		}
-		if !c.Confirmed() {
+		// Keep accepting records if too few clocks could be read. A leader that cannot reach a
+		// majority commits nothing, and soon steps down.
+		if c, err := t.monitor.Compare(ctx, nil); err == nil && ctx.Err() == nil && !c.Confirmed() {
 			t.proposer.CloseWith(replica.ErrClockSkew)
 			if t.Open(ctx) != nil {
 				return

@@ -202,7 +202,7 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 			held, err := d.HeldShares(ctx)
 			return err == nil && !slices.Contains(held, cl.Deal)
 		}
-		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{Deals: true})
 		// A member that has not yet applied the commit of these shares does not count as missing
 		// its share.
 		return err == nil && status.Applied >= deal.Changed && !slices.Contains(status.Deals, cl.Deal)

@@ -11,8 +11,8 @@ import (
 )
 
 // RunAnnounceLoop sends this node's addresses and feature level to the leader whenever they differ
-// from the replicated state. It also keeps connections to the other members open, so that an
-// election does not have to wait for TLS handshakes. If this node has been removed from the
+// from the replicated state. It also keeps connections to the other members open, so that a
+// change of leader needs no TLS handshakes or HSMs. If this node has been removed from the
 // cluster, the loop seals it.
 func (mm *Manager) RunAnnounceLoop() {
 	lastLogged := false
@@ -32,9 +32,7 @@ func (mm *Manager) RunAnnounceLoop() {
 			m.Level != mm.store.HighestLevel() {
 			mm.announce(ctx, m)
 		}
-		// only trusted voters open connections in advance, because members reject Raft connections
-		// from other nodes
-		if replica.IsTrusted(m) && mm.mayVote(m) {
+		if replica.IsTrusted(m) {
 			mm.cfg.Transport.Warm(ctx, mm.cfg.Directory.IDs())
 			mm.peers.Warm(mm.cfg.ID, mm.cfg.Directory.IDs())
 		}

@@ -108,7 +108,15 @@ func (g *Gossiper) step() error {
 	if len(others) == 0 {
 		return nil
 	}
-	return g.running.Join(others)
+	// Join resolves host names and cannot be canceled. Shutdown must not wait for a hung DNS server.
+	done := make(chan error, 1)
+	go func(running replica.Gossip) { done <- running.Join(others) }(g.running)
+	select {
+	case err := <-done:
+		return err
+	case <-g.replica.Ctx.Done():
+		return nil
+	}
 }
 
 // newestKeys returns the current and the previous gossip encryption key. A sealed node has no

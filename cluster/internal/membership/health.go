@@ -161,5 +161,14 @@ func (mm *Manager) fetchApplied(ctx context.Context, id string) (uint64, error) 
 		return 0, err
 	}
 	mm.offeredKeys.Store(string(m.Key), status.ServingKey)
+	mm.sealFailures.Store(id, time.Duration(status.SealFailingMs)*time.Millisecond)
 	return status.Applied, nil
+}
+
+// SealFailingFor returns how long a member's seal device had been failing at the leader's last
+// successful poll, or 0.
+func (mm *Manager) SealFailingFor(id string) time.Duration {
+	v, _ := mm.sealFailures.Load(id)
+	d, _ := v.(time.Duration)
+	return d
 }

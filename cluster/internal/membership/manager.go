@@ -31,7 +31,8 @@ type Manager struct {
 
 	// offeredKeys maps a member's identity key to the public TLS key (PKIX) for which the member
 	// wants a certificate. See renewCertificate.
-	offeredKeys sync.Map
+	offeredKeys  sync.Map
+	sealFailures sync.Map // the results of SealFailingFor, by member ID
 	// member list that this node received when it joined; nil if it has not joined
 	seeds atomic.Pointer[seedFile]
 

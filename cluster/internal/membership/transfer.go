@@ -19,9 +19,10 @@ import (
 )
 
 // During a leadership transfer, requests are queued instead of rejected, so clients are delayed by
-// only a few round trips. A transfer has four steps:
+// only a few round trips. A transfer has five steps:
 //
 //	choose    pick a voter that is reachable, unsealed and nearly caught up
+//	prove     have it sign with its seal device, to show that the device works
 //	drain     let the entry in flight commit, and queue new records
 //	transfer  Raft updates the successor's log and makes it start an election
 //	redirect  reject the queued records, with the address of the new leader
@@ -48,6 +49,7 @@ type LeadershipTransfer struct {
 // Limits of a leadership transfer.
 const (
 	statusTimeout = 500 * time.Millisecond // timeout for fetching the candidates' status
+	proofTimeout  = 2 * time.Second        // how long the next leader's seal device may take to sign
 	// number of log entries by which the next leader may lag when the leadership transfer starts
 	catchUpSlack   = 64
 	catchUpTimeout = 5 * time.Second // how long an explicitly chosen next leader has to catch up
@@ -92,11 +94,32 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 		return err
 	}
 	for _, chosen = range successors {
-		if err = lt.drainAndTransfer(ctx, chosen); err == nil || !lt.replica.IsLeader() || ctx.Err() != nil {
+		if err = lt.proveSeal(ctx, chosen); err == nil {
+			err = lt.drainAndTransfer(ctx, chosen)
+		}
+		if err == nil || !lt.replica.IsLeader() || ctx.Err() != nil {
 			return err
 		}
 	}
 	return err
+}
+
+// proveSeal returns an error unless a member's seal device signs a clock reading now. The member's
+// own health report is not enough, because it is a few seconds old when a shared outage begins.
+func (lt *LeadershipTransfer) proveSeal(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
+	defer cancel()
+	reply, err := lt.peers.Client(id).Clock(ctx, &peerpb.ClockRequest{Sign: true})
+	if err = replica.FromStatusError(err); err == nil {
+		cl, _ := lt.store.Cluster()
+		m, _ := lt.store.Member(id)
+		err = replica.VerifySignature(m, fsm.ClockReading{Node: id, Time: reply.Time}.Message(cl.ID, nil),
+			reply.Signature)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %s did not prove that its seal works: %v", ErrLeadershipTransfer, id, err)
+	}
+	return nil
 }
 
 // successors returns the voters that could become the next leader, best first. If the `to` argument
@@ -117,7 +140,8 @@ func (lt *LeadershipTransfer) successors(ctx context.Context, to string, evenSea
 	}
 	found := lt.Candidates(ctx)
 	if len(found) == 0 {
-		return nil, fmt.Errorf("%w: no other voter with enough disk space is reachable", ErrLeadershipTransfer)
+		return nil, fmt.Errorf("%w: no other voter with enough disk space and a working seal is reachable",
+			ErrLeadershipTransfer)
 	}
 	ids := make([]string, 0, len(found))
 	for _, c := range found {
@@ -134,9 +158,10 @@ type Candidate struct {
 	applied   uint64
 }
 
-// Candidates returns the other voters that are reachable and have enough disk space, best first.
-// Unsealed voters come before sealed voters. Within each group, preferred leaders that are caught
-// up come first, and then the voters with the highest applied index.
+// Candidates returns the other voters that are reachable, have enough disk space and report a
+// working seal device, best first. Unsealed voters come before sealed voters. Within each group,
+// preferred leaders that are caught up come first, and then the voters with the highest applied
+// index.
 func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -146,7 +171,7 @@ func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	})
 	found := replica.MapConcurrently(ids, func(id string) Candidate {
 		status, err := lt.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
-		if err != nil || status.DiskLow {
+		if err != nil || status.DiskLow || status.SealFailingMs > 0 {
 			return Candidate{}
 		}
 		return Candidate{

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/snapshot"
 )
@@ -33,6 +34,7 @@ type Replica struct {
 	Disk      *Disk
 	CatchUp   *CatchUp
 	Peers     *PeerClients
+	Signer    *seal.Signer // signs with the identity key of Config.Seal; nil after OpenOffline
 
 	Raft     *raft.Raft // nil before Start
 	Proposer *Proposer  // nil before Start
@@ -53,7 +55,7 @@ type Replica struct {
 func Open(cfg Config) (*Replica, error) {
 	r := &Replica{
 		Config: cfg, Log: cfg.Logger.With("component", "cluster"), Peers: newPeerClients(cfg.Transport),
-		Notify: make(chan bool, 16), metrics: newEventMetrics(cfg.Metrics),
+		Notify: make(chan bool, 16), metrics: newEventMetrics(cfg.Metrics), Signer: seal.NewSigner(cfg.Seal.Identity()),
 	}
 	for _, dir := range []string{cfg.DataDir, r.Path("state"), r.Path("snapshots"), r.Path("shares")} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {

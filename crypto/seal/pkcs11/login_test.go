@@ -111,8 +111,8 @@ func TestPINRejectedAtReconnect(t *testing.T) {
 	want(t, "healthy", s.Healthy(t.Context()), seal.ErrPIN)
 	module.Set()
 	want(t, "afterwards", s.Healthy(t.Context()), seal.ErrPIN)
-	if module.Logins() != 2 || len(s.Rejected()) != 1 {
-		t.Errorf("%d logins, %d rejections", module.Logins(), len(s.Rejected()))
+	if module.Logins() != 2 {
+		t.Errorf("%d logins", module.Logins())
 	}
 }
 

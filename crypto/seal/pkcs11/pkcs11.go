@@ -86,7 +86,6 @@ type Seal struct {
 	cfg                Config
 	calls              callRunner
 	signatures, keyOps semaphore
-	rejected           chan error
 
 	// The following fields are set by Open.
 	identity    *signer
@@ -160,7 +159,7 @@ func (c *Config) load() (pin string, err error) {
 
 func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	s := &Seal{
-		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout}, rejected: make(chan error, 1),
+		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout},
 		signatures: make(semaphore, cfg.signSessions()), keyOps: make(semaphore, cfg.MaxSessions-cfg.signSessions()),
 	}
 	// Allow one cfg.Timeout for each of three steps: logging in, testing the token's capabilities,
@@ -300,7 +299,6 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 		s.closing = conn.close()
 		if errors.Is(err, seal.ErrPIN) {
 			s.fatal = err
-			s.rejected <- err
 		}
 		return nil, err
 	}
@@ -337,10 +335,6 @@ func (s *Seal) drop(conn *connection) {
 		s.closing = conn.close()
 	}
 }
-
-// Rejected returns a channel that delivers one error, matching seal.ErrPIN, if the token rejects
-// the PIN during a reconnect. The seal is unusable from then on.
-func (s *Seal) Rejected() <-chan error { return s.rejected }
 
 // Describe implements seal.Describer.
 func (s *Seal) Describe() seal.Description { return s.description }
