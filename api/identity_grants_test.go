@@ -76,13 +76,14 @@ forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", re
 	return m
 }
 
+// grantsOf returns the revocable grants of a user.
 func grantsOf(t *testing.T, c *apitest.Cluster, user string) []*hizov1.Grant {
 	t.Helper()
-	l, err := c.Engineer.Identities().ListGrants(t.Context(), &hizov1.ListGrantsRequest{User: user})
+	l, err := c.Engineer.Identities().ListGrants(t.Context(), &hizov1.ListGrantsRequest{Principal: user})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return l.GetGrants()
+	return slices.DeleteFunc(l.GetGrants(), func(g *hizov1.Grant) bool { return !g.GetRevocable() })
 }
 
 func kindsOf(grants []*hizov1.Grant) string {
@@ -178,8 +179,51 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 		t.Errorf("ended what somebody else made: %v", err)
 	}
 	if _, err := c.Engineer.Identities().ListGrants(ctx,
-		&hizov1.ListGrantsRequest{User: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+		&hizov1.ListGrantsRequest{Principal: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a list of nobody: %v", err)
+	}
+}
+
+// Grants that need a review are listed for everybody who has changed them.
+func TestGrantsToReview(t *testing.T) {
+	t.Parallel()
+	c := startRotating(t, 1)
+	ctx, eve := t.Context(), c.User("eve", "SecurityEngineer")
+	must(eve.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "twin"}))
+	must(eve.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "twin"}))
+	must(eve.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "job"}))
+	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train"}))
+	for _, as := range []*apitest.Session{eve, c.Engineer} {
+		must(as.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+			Vault: "ml", Name: "train",
+			Set: []*hizov1.PipelineVariable{{Name: strings.ToUpper(as.Principal[5:]), Reference: "hizo://ml/key#pin"}},
+		}))
+	}
+	must(eve.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "train", Users: []string{"twin"}}))
+	must(eve.Upstreams().PutUpstream(ctx, &hizov1.PutUpstreamRequest{
+		Vault: "ml", Name: "llm", Kind: "http", Secret: "ml/key",
+		Options: map[string]string{"url": "https://eve.example", "allow": "GET /models"},
+	}))
+	must(eve.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "key", Target: "generated", Options: map[string]string{"field": "pin"}, EverySeconds: 86400,
+	}))
+	must(c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "eve"}))
+
+	var got []string
+	for _, g := range must(c.Engineer.Identities().ListGrants(ctx,
+		&hizov1.ListGrantsRequest{Principal: "user/eve"})).GetGrants() {
+		got = append(got, g.GetName()+": "+g.GetCommand())
+	}
+	if want := []string{
+		"pipeline-user/ml/train/user/twin: hizo pipeline disallow ml/train user/twin",
+		"pipeline/ml/train: hizo pipeline show ml/train",
+		"role/Auditor/twin: hizo role revoke Auditor twin",
+		"rotation/ml/key: hizo rotation status ml/key",
+		"upstream/ml/llm: hizo upstream show ml/llm",
+		"user/twin: hizo user show twin",
+		"workload/job: hizo workload show job",
+	}; !slices.Equal(got, want) {
+		t.Errorf("listed:\n%s", strings.Join(got, "\n"))
 	}
 }
 

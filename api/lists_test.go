@@ -54,7 +54,7 @@ var fullLists = map[string]struct {
 	"federation": {(*filler).federation, []fullList{
 		{"IssuerService.ListIssuers", "issuers", "{}", fsm.MaxIssuers},
 		{"IssuerService.ListBindings", "bindings", "{}", fsm.MaxClaimBindings},
-		{"IdentityService.ListGrants", "grants", `{"user": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings},
+		{"IdentityService.ListGrants", "grants", `{"principal": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings},
 	}},
 	"accounts": {(*filler).accounts, []fullList{{"SSOService.ListAccounts", "accounts", "{}", 1100}}},
 	"vaults": {(*filler).vaults, []fullList{

@@ -43,7 +43,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Identity", "CreateSecretID", `"workload":"x"`, "workload x"},
 	{"Identity", "Get", `"principal":"user/x"`, "user/x"},
 	{"Identity", "Stop", `"principal":"workload/x"`, "workload x"},
-	{"Identity", "ListGrants", `"user":"x"`, "user x"},
+	{"Identity", "ListGrants", `"principal":"x"`, "user x"},
 	{"Identity", "RevokeGrant", `"user":"alice","grant":"policy/x"`, "policy/x"},
 	{"Identity", "IssueCertificate", `"principal":"workload/x","csr":"$CSR"`, "workload x"},
 	{"Policy", "GetPolicy DeletePolicy", `"name":"x"`, "policy x"},
@@ -74,7 +74,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Pipeline", "SetUsers", `"vault":"ml","name":"train","users":["x"]`, "user/x"},
 	{"Pipeline", "SetVariables", `"vault":"ml","name":"train","unset":["X"]`, "variable X"},
 	{
-		"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","digest":"` + strings.Repeat("A", 43) + `="`,
+		"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","id":"` + strings.Repeat("0", 47) + `1"`,
 		"pipeline ml/x",
 	},
 	{

@@ -322,7 +322,7 @@ func TestPasskeyFromADepartingUsersLinkIsRevoked(t *testing.T) {
 	planted := bob.enroll(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))
 	must(c.Engineer.Identities().Stop(t.Context(), &hizov1.StopIdentityRequest{Principal: "user/mallory"}))
 	made := must(c.Engineer.Identities().ListGrants(t.Context(),
-		&hizov1.ListGrantsRequest{User: "mallory"})).GetGrants()
+		&hizov1.ListGrantsRequest{Principal: "mallory"})).GetGrants()
 	if len(made) != 1 || !strings.HasPrefix(made[0].GetName(), "passkey/bob/") {
 		t.Fatalf("mallory made %v", made)
 	}

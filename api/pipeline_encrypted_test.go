@@ -3,9 +3,9 @@ package api_test
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -157,7 +157,7 @@ func testEncryptedVariablesExpire(t *testing.T, p *pipelines) {
 		t.Errorf("for a year: %v", err)
 	}
 
-	// Revoke values by text and by digest. Other values can still be decrypted.
+	// Revoke values by text and by ID. Other values can still be decrypted.
 	a, again := p.encrypt("train", "A", "first"), p.encrypt("train", "A", "second")
 	revoke := func(as *apitest.Session, req *hizov1.RevokeEncryptedVariableRequest) error {
 		req.Vault, req.Name = "ml", "train"
@@ -174,17 +174,17 @@ func testEncryptedVariablesExpire(t *testing.T, p *pipelines) {
 	if got, err := fetch(ctx, p.train, encrypted("A", again)); err != nil || variables(got)["A"] != "second" {
 		t.Errorf("a value beside a revoked one: %v", err)
 	}
-	digest := sha256.Sum256([]byte(again))
-	if err := revoke(p.owner, &hizov1.RevokeEncryptedVariableRequest{Digest: digest[:]}); err != nil {
+	id := must(encryptedvar.Parse(again)).ID().String()
+	if err := revoke(p.owner, &hizov1.RevokeEncryptedVariableRequest{Id: id}); err != nil {
 		t.Fatal(err)
 	}
-	p.rejected("revoked by digest", p.train, encrypted("A", again), denied, "was revoked")
+	p.rejected("revoked by ID", p.train, encrypted("A", again), denied, "was revoked")
 	if err := revoke(p.owner,
 		&hizov1.RevokeEncryptedVariableRequest{Encrypted: a}); apitest.Reason(err) != hizov1.ReasonExists {
 		t.Errorf("revoked twice: %v", err)
 	}
 	for what, req := range map[string]*hizov1.RevokeEncryptedVariableRequest{
-		"nothing": {}, "both": {Encrypted: a, Digest: digest[:]}, "a short digest": {Digest: digest[:8]},
+		"nothing": {}, "both": {Encrypted: a, Id: id}, "a short ID": {Id: id[:16]},
 		"no ciphertext": {Encrypted: "hizo:v1:"},
 	} {
 		if err := revoke(p.owner, req); apitest.Reason(err) != hizov1.ReasonInvalid {
@@ -286,7 +286,7 @@ func testReencrypt(t *testing.T, p *pipelines) {
 		was, _ := encryptedvar.Parse([]string{a, b}[i])
 		is, err := encryptedvar.Parse(text)
 		id := p.key("train").ID()
-		if err != nil || is.KeyID != id || is.Expires != was.Expires || is.ID == was.ID ||
+		if err != nil || is.KeyID != id || is.Expires != was.Expires || is.ID() != was.ID() ||
 			out.GetItems()[i].GetPipeline() != "ml/train" {
 			t.Errorf("%s became %+v (%v)", variable, is, err)
 		}
@@ -319,7 +319,7 @@ func testReencrypt(t *testing.T, p *pipelines) {
 	if _, err := reencrypt(p.train, "A", a); strings.Contains(err.Error(), "ml/train") {
 		t.Errorf("the key's owner is disclosed to a caller who cannot re-encrypt: %v", err)
 	}
-	// A revoked value can't be revived by re-encrypting it, which would change its digest.
+	// A revoked value can't be revived by re-encrypting it.
 	if _, err := p.owner.Pipelines().RevokeEncryptedVariable(ctx,
 		&hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: a}); err != nil {
 		t.Fatal(err)
@@ -327,6 +327,49 @@ func testReencrypt(t *testing.T, p *pipelines) {
 	if _, err := reencrypt(p.owner, "A", a); apitest.Reason(err) != denied ||
 		!strings.Contains(err.Error(), "was revoked") {
 		t.Errorf("revoked: %v", err)
+	}
+}
+
+// Revoking any copy of an encrypted variable revokes all copies, whichever way they were made.
+func testRevocationReachesAllCopies(t *testing.T, p *pipelines) {
+	ctx := t.Context()
+	rotate := func() {
+		must(p.owner.Pipelines().RotatePipelineKey(ctx,
+			&hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "train", KeepSeconds: 3600}))
+	}
+	reencrypt := func(text string) string {
+		rotate()
+		return must(p.owner.Pipelines().Reencrypt(ctx, &hizov1.ReencryptRequest{
+			Items: []*hizov1.ReencryptRequest_Item{{Variable: "A", Encrypted: text}},
+		})).GetItems()[0].GetEncrypted()
+	}
+	revoke := func(req *hizov1.RevokeEncryptedVariableRequest) {
+		req.Vault, req.Name = "ml", "train"
+		must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, req))
+	}
+	for presented := range 5 {
+		copies := []string{p.encrypt("train", "A", "value")}
+		p.mustSet("train", "A="+copies[0])
+		copies = append(copies, reencrypt(copies[0]))
+		copies = append(copies, reencrypt(copies[1]))
+		stored, _ := p.Leader().Store().Pipeline("ml", "train") // re-encrypted by the key rotations
+		copies = append(copies, string(stored.Variables[0].Encrypted))
+		if len(slices.Compact(slices.Sorted(slices.Values(copies)))) != 4 {
+			t.Fatal("the copies do not differ")
+		}
+		if presented < len(copies) {
+			revoke(&hizov1.RevokeEncryptedVariableRequest{Encrypted: copies[presented]})
+		} else {
+			revoke(&hizov1.RevokeEncryptedVariableRequest{Id: must(encryptedvar.Parse(copies[0])).ID().String()})
+		}
+		rotate()
+		p.rejected("the stored copy", p.train, inject.Request{Pipeline: true}, hizov1.ReasonPermissionDenied,
+			"was revoked")
+		p.mustSet("train", "A")
+		for i, text := range copies {
+			p.rejected(fmt.Sprintf("copy %d after revoking %d", i, presented), p.train, encrypted("A", text),
+				hizov1.ReasonPermissionDenied, "was revoked")
+		}
 	}
 }
 

@@ -59,6 +59,7 @@ func TestPipelines(t *testing.T) {
 		{"EncryptedVariablesExpire", testEncryptedVariablesExpire},
 		{"StoredVariablesFollowTheKey", testStoredVariablesFollowTheKey},
 		{"Reencrypt", testReencrypt},
+		{"RevocationReachesAllCopies", testRevocationReachesAllCopies},
 		{"GrantsOfPipelines", testGrantsOfPipelines},
 		{"OwnersGrantNothing", testOwnersGrantNothing},
 		{"NewNamesAreGrants", testNewNamesAreGrants},

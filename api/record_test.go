@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-var digests = regexp.MustCompile(` sha256:[0-9a-f]+`)
+var digests = regexp.MustCompile(` (id|sha256):[0-9a-f]+`)
 
 // Each subject of a denied or failed call gets an audit record with its own outcome.
 func TestDenialsAreAudited(t *testing.T) {

@@ -124,7 +124,7 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 
 	// the account counts as a grant by carol, because she knew the link that bound it
 	w.ends(must(w.login("b2", "")), func() {
-		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
+		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{Principal: "carol"})).GetGrants()
 		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))
 	})
 	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() {

@@ -100,6 +100,7 @@ func (t *tx) apply() Result {
 		out.Index = t.index
 	}
 	if out.Code == CodeOK {
+		t.recordAuthors()
 		t.accept()
 	} else {
 		t.discard()

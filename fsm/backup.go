@@ -130,6 +130,7 @@ type BootstrapParams struct {
 var droppedAtRestore = []string{
 	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
+	prefixAuthors + "member/",
 }
 
 // BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit

@@ -73,6 +73,7 @@ func (s *Store) Verify() error {
 	v.checkEvents()
 	v.checkConsumers()
 	v.checkRecipients()
+	v.checkAuthors()
 	v.checkPipelines()
 	v.checkAuditLog()
 	return errors.Join(v.problems...)

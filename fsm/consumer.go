@@ -7,12 +7,14 @@ import (
 
 // A consumer is a running process that reports which secret versions it uses. A secret rotation can
 // keep the old value valid until no consumer uses it. A consumer that sends no heartbeat within its
-// TTL is stale, and rotations do not wait for stale consumers.
+// TTL is stale, and rotations do not wait for stale consumers. A consumer is not listed for a
+// secret to which it has lost access (review.go).
 //
 // The database stores these keys:
 //
 //	consumer/ PRINCIPAL / ID                 a consumer and the secrets that it uses
 //	using/ VAULT / PATH NUL PRINCIPAL / ID   index entry for finding the consumers of a secret
+//	consumercall/ PRINCIPAL / ID             when the consumer's latest call was made
 //	consumers                                total number of consumers
 //	consumers/ PRINCIPAL                     number of consumers of one principal
 //
@@ -38,16 +40,24 @@ type ConsumerPut struct {
 	ID   string
 	TTL  int64 // milliseconds
 	Uses []Use
+	// Sent is when the client made the call, in Unix milliseconds by its own clock, or 0 if unknown.
+	// The result is CodeConflict if a later call of this consumer has already been applied.
+	Sent      int64
+	Requester *Requester // see AccessReview
 }
 
 // ConsumerAck records that a consumer has switched to other versions of its secrets.
 type ConsumerAck struct {
 	ID   string
 	Uses []Use
+	Sent int64 // see ConsumerPut.Sent
 }
 
 // ConsumerLeave unregisters one of the calling principal's consumers.
-type ConsumerLeave struct{ ID string }
+type ConsumerLeave struct {
+	ID   string
+	Sent int64 // see ConsumerPut.Sent
+}
 
 // ConsumerName identifies a consumer by principal and ID.
 type ConsumerName struct{ Principal, ID string }
@@ -65,6 +75,7 @@ type Consumer struct {
 	Since         int64  // when the consumer began to use Version
 	Seen          int64  // time of the last heartbeat
 	Expires       int64
+	Requester     *Requester // context of the registration
 }
 
 // consumer is the stored form of a consumer.
@@ -74,6 +85,16 @@ type consumer struct {
 	Seen          int64
 	Uses          []Use // sorted by vault and path
 	Changed       uint64
+	Requester     *Requester
+	Registered    uint64 // Raft index of the last ConsumerPut
+	Denied        []bool // for each of Uses, whether access was lost; such a use has no index entry
+}
+
+// consumerCall remembers the latest call of a consumer for consumerCallRetention, even after the
+// consumer has left.
+type consumerCall struct {
+	Sent    int64 // see ConsumerPut.Sent
+	Expires int64
 }
 
 // consumerCount is a stored count of registered consumers.
@@ -119,7 +140,7 @@ func (o *consumer) findUse(vault, path string) *Use {
 func (o *consumer) describeUse(u *Use) Consumer {
 	return Consumer{
 		ID: o.ID, Principal: o.Principal, Vault: u.Vault, Path: u.Path, Version: u.Version, Since: u.Since,
-		Seen: o.Seen, Expires: o.expires(),
+		Seen: o.Seen, Expires: o.expires(), Requester: o.Requester,
 	}
 }
 
@@ -166,8 +187,8 @@ func (s *Store) Lagging(vault, path string, version uint32) []Consumer {
 	})
 }
 
-// Consumer lists the secrets that one consumer uses. It returns false if no such consumer is
-// registered.
+// Consumer lists the secrets that one consumer has registered for, even if it has lost access to
+// them. It returns false if no such consumer is registered.
 func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	c, ok := read[consumer](s, ObjConsumer(principal, id))
 	if !ok {
@@ -217,6 +238,25 @@ func preserveSince(before []Use, now Use) Use {
 	return now
 }
 
+// orderCall records a call of the calling principal's consumer. It returns false if a later call
+// has already been applied.
+func (t *tx) orderCall(id string, sent int64) bool {
+	if sent == 0 {
+		return true
+	}
+	name, expires := "consumercall/"+t.cmd.Principal+"/"+id, t.time+millis(consumerCallRetention)
+	if last := find[consumerCall](t, name); last != nil {
+		// Ignore a call that was recorded before cluster time was set back.
+		if sent < last.Sent && last.Expires <= expires {
+			return false
+		}
+		t.clearExpiry(last.Expires, name)
+	}
+	t.put(name, &consumerCall{Sent: sent, Expires: expires})
+	t.setExpiry(expires, name)
+	return true
+}
+
 func (b *ConsumerPut) apply(t *tx) outcome {
 	if !isIdentity(t.cmd.Principal) || !isSegment(b.ID) || len(b.ID) > MaxConsumerID ||
 		b.TTL < millis(MinConsumerTTL) || b.TTL > millis(MaxConsumerTTL) {
@@ -226,9 +266,12 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	if code != CodeOK {
 		return reject(code)
 	}
+	if !t.orderCall(b.ID, b.Sent) {
+		return reject(CodeConflict)
+	}
 	next := consumer{
 		ID: strings.Clone(b.ID), Principal: strings.Clone(t.cmd.Principal), TTL: b.TTL, Seen: t.time, Uses: uses,
-		Changed: t.index,
+		Changed: t.index, Requester: b.Requester, Registered: t.index, Denied: make([]bool, len(uses)),
 	}
 	if have := find[consumer](t, next.name()); have != nil {
 		for i := range uses {
@@ -319,6 +362,9 @@ func (b *ConsumerAck) apply(t *tx) outcome {
 	if code != CodeOK {
 		return reject(code)
 	}
+	if !t.orderCall(b.ID, b.Sent) {
+		return reject(CodeConflict)
+	}
 	next := *have
 	next.Uses = slices.Clone(have.Uses)
 	for _, u := range uses {
@@ -348,6 +394,9 @@ func (b *ConsumerLeave) apply(t *tx) outcome {
 	have := find[consumer](t, ObjConsumer(t.cmd.Principal, b.ID))
 	if have == nil {
 		return reject(CodeNotFound)
+	}
+	if !t.orderCall(b.ID, b.Sent) {
+		return reject(CodeConflict)
 	}
 	t.dropConsumer(have)
 	return done()
@@ -401,6 +450,9 @@ func (v *verifier) checkConsumers() {
 				v.reportf("consumer %q is out of place", name)
 			}
 			for i := range o.Uses {
+				if o.Denied[i] {
+					continue
+				}
 				uses++
 				if v.objects[objUsing(&o.Uses[i], o)] == nil {
 					v.reportf("nothing leads to consumer %q of %s/%s", name, o.Uses[i].Vault, o.Uses[i].Path)

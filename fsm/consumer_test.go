@@ -276,3 +276,32 @@ func TestConsumersAreBounded(t *testing.T) {
 		t.Errorf("%d of w0 are left: the stale ones made room", n)
 	}
 }
+
+// A delayed attempt of any call changes nothing once any later call has been applied.
+func TestDelayedConsumerCallsAreRejected(t *testing.T) {
+	calls := map[string]func(id string, version uint32, sent int64) Body{
+		"put": func(id string, version uint32, sent int64) Body {
+			return &ConsumerPut{ID: id, TTL: minute, Uses: []Use{use("db", version)}, Sent: sent}
+		},
+		"ack": func(id string, version uint32, sent int64) Body {
+			return &ConsumerAck{ID: id, Uses: []Use{use("db", version)}, Sent: sent}
+		},
+		"leave": func(id string, _ uint32, sent int64) Body { return &ConsumerLeave{ID: id, Sent: sent} },
+	}
+	c := newConsumers(t)
+	for earlyName, early := range calls {
+		for lateName, late := range calls {
+			id := earlyName + "-" + lateName
+			c.ok("workload/train", calls["put"](id, 1, 100))
+			c.ok("workload/train", late(id, 3, 300))
+			want := c.using("db")
+			if code := c.apply("workload/train", early(id, 2, 200))[0]; code == CodeOK ||
+				!slices.Equal(c.using("db"), want) {
+				t.Errorf("%s after a later %s: code %d, consumers %q", earlyName, lateName, code, c.using("db"))
+			}
+		}
+	}
+	// A process that restarts with a slower clock can use its ID again after a while.
+	c.later(millis(consumerCallRetention))
+	c.ok("workload/train", calls["put"]("put-leave", 1, 50))
+}

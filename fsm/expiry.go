@@ -116,6 +116,8 @@ func (v *verifier) checkExpiryIndex() {
 			if o.Expires != 0 {
 				expected[name] = o.Expires
 			}
+		case *consumerCall:
+			expected[name] = o.Expires
 		case *assertion:
 			expected[name] = o.Expires
 		}

@@ -114,7 +114,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,
 		ObjKeyRotation("root"), ObjKeyHoldersNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
 		ObjMembership,
-		objOrigin(ObjUser("x")), ObjAccess,
+		objOrigin(ObjUser("x")), ObjAccess, prefixAuthors + "x", "consumercall/x",
 	} {
 		o := newLike(kindOf(name).object)
 		n := 7

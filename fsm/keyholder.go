@@ -159,6 +159,7 @@ func (b *KeyHoldersCommit) apply(t *tx) outcome {
 	now.Changed = t.index
 	t.del(ObjKeyHoldersNext)
 	t.put(objKeyHolders, &now)
+	t.addAuthors(objKeyHolders, authorsOf(t, ObjKeyHoldersNext)...)
 	t.putCluster(func(c *Cluster) {
 		c.KeyHolderDeal, c.KeyHolderKey, c.KeyHolderRoot, c.MAC = now.Deal, now.Key, b.KeyHolderRoot, b.MAC
 		c.KeyHolderRecipients = now.Recipients

@@ -113,6 +113,7 @@ var kinds = []Kind{
 	{Number: 131, Body: &ConsumerAck{}},
 	{Number: 132, Body: &ConsumerLeave{}},
 	{Number: 133, Body: &ConsumerHeartbeats{}},
+	{Number: 134, Body: &AccessReview{}},
 
 	{Number: 140, Body: &LeaseRolePut{}},
 	{Number: 141, Body: &LeaseRoleDelete{}},

@@ -51,6 +51,8 @@ const (
 	MinConsumerTTL    = 10 * time.Second
 	MaxConsumerTTL    = 24 * time.Hour
 	ConsumerRetention = time.Hour // how long a consumer remains listed after its TTL has expired
+	// how long a consumer's latest call is remembered, to reject delayed attempts of earlier calls
+	consumerCallRetention = 5 * time.Minute
 
 	OneTimeRetention = 24 * time.Hour // how long an expired one-time credential is kept, to recognize retries
 

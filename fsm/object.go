@@ -17,9 +17,10 @@ type indexed interface{ changed() uint64 }
 
 // storedKind is one kind of object in the store.
 type storedKind struct {
-	object   object // example value of the object's type
-	readable bool   // the object may be listed in Command.Reads; requires the `indexed` interface
-	uncached bool   // the object is never cached, because it is looked up only once or only scanned
+	object   object     // example value of the object's type
+	grant    grantClass // whether the object grants access or sends data away; required
+	readable bool       // the object may be listed in Command.Reads; requires the `indexed` interface
+	uncached bool       // the object is never cached, because it is looked up only once or only scanned
 	// the object is cached on reads but not on writes, because it is rarely read soon after a write
 	cold bool
 }
@@ -29,107 +30,110 @@ type storedKind struct {
 // they sort numerically, and hashes are hex-encoded. In this package, an object's "name" is its
 // database key.
 //
-// To store a new type, add a line here. Besides these objects, the database contains the audit log
-// (internal/auditlog), the position of the last applied Raft entry, and some counters (store.go).
+// To store a new type, add a line here, and choose its grantClass. Besides these objects, the
+// database contains the audit log (internal/auditlog), the position of the last applied Raft entry,
+// and some counters (store.go).
 var stored = map[string]storedKind{
-	"cluster": {object: &Cluster{}, readable: true},
-	"level":   {object: &level{}},
-	"voters":  {object: &voters{}, readable: true},
+	"cluster": {object: &Cluster{}, grant: noGrant, readable: true},
+	"level":   {object: &level{}, grant: noGrant},
+	"voters":  {object: &voters{}, grant: noGrant, readable: true},
 	// The key "clock" holds the last clock correction. Each correction first saves the previous
 	// value under "clock/INDEX", where INDEX is the correction's Raft index.
-	"clock":      {object: &clockMark{}},
-	"recovered":  {object: &Recovery{}},
-	"backup":     {object: &Backup{}},
-	"member":     {object: &Member{}, readable: true}, // key suffix: ID
-	"membership": {object: &Membership{}, readable: true},
-	"jointoken":  {object: &JoinToken{}, readable: true},  // key suffix: HASH
-	"givenup":    {object: &Abandoned{}},                  // key suffix: HASH of the node's public key
-	"deal":       {object: &Deal{}},                       // key suffix: NUMBER
-	"checkpoint": {object: &Checkpoint{}, uncached: true}, // key suffix: SIZE of the audit log
-	"auditmarks": {object: &auditlog.Marks{}},
-	"signers":    {object: &signerSet{}}, // key suffix: audit log SIZE from which these signers apply
+	"clock":      {object: &clockMark{}, grant: noGrant},
+	"recovered":  {object: &Recovery{}, grant: noGrant},
+	"backup":     {object: &Backup{}, grant: noGrant},
+	"member":     {object: &Member{}, grant: grantOfEditors, readable: true}, // ID
+	"membership": {object: &Membership{}, grant: noGrant, readable: true},
+	"jointoken":  {object: &JoinToken{}, grant: grantOfCreator, readable: true}, // HASH
+	"givenup":    {object: &Abandoned{}, grant: noGrant},                        // HASH of the node's public key
+	"deal":       {object: &Deal{}, grant: noGrant},                             // NUMBER
+	"checkpoint": {object: &Checkpoint{}, grant: noGrant, uncached: true},       // SIZE of the audit log
+	"auditmarks": {object: &auditlog.Marks{}, grant: noGrant},
+	"signers":    {object: &signerSet{}, grant: noGrant}, // audit log SIZE from which these signers apply
 
-	"user":       {object: &User{}, readable: true},        // key suffix: NAME
-	"workload":   {object: &Workload{}, readable: true},    // key suffix: NAME
-	"roles":      {object: &roleSet{}, readable: true},     // key suffix: PRINCIPAL
-	"holder":     {object: &marker{}, uncached: true},      // key suffix: ROLE / PRINCIPAL
-	"generation": {object: &revocationCount{}},             // key suffix: PRINCIPAL
-	"token":      {object: &storedToken{}, readable: true}, // key suffix: HASH
-	"secretid":   {object: &SecretID{}, readable: true},    // key suffix: HASH
-	"enrolment":  {object: &Enrollment{}, readable: true},  // key suffix: HASH
-	// key suffix: HASH of the certificate's public key
-	"certificate": {object: &Certificate{}, readable: true},
-	"access":      {object: &Access{}, readable: true},
-	// key suffix: the database key of the credential that the Origin describes
-	"origin":   {object: &Origin{}},
-	"policy":   {object: &Policy{}, readable: true}, // key suffix: NAME
-	"policies": {object: &changeMark{}, readable: true},
+	"user":       {object: &User{}, grant: grantOfEditors, readable: true},     // NAME
+	"workload":   {object: &Workload{}, grant: grantOfEditors, readable: true}, // NAME
+	"roles":      {object: &roleSet{}, grant: grantOfCreator, readable: true},  // PRINCIPAL
+	"holder":     {object: &marker{}, grant: noGrant, uncached: true},          // ROLE / PRINCIPAL
+	"generation": {object: &revocationCount{}, grant: noGrant},                 // PRINCIPAL
+	"token":      {object: &storedToken{}, grant: noGrant, readable: true},     // HASH
+	"secretid":   {object: &SecretID{}, grant: grantOfCreator, readable: true}, // HASH
+	"enrolment":  {object: &Enrollment{}, grant: noGrant, readable: true},      // HASH
+	// HASH of the certificate's public key
+	"certificate": {object: &Certificate{}, grant: grantOfCreator, readable: true},
+	"access":      {object: &Access{}, grant: noGrant, readable: true},
+	// the database key of the credential that the Origin describes
+	"origin":   {object: &Origin{}, grant: noGrant},
+	"authors":  {object: &authorList{}, grant: noGrant, uncached: true},    // the database key of the grant
+	"policy":   {object: &Policy{}, grant: grantOfCreator, readable: true}, // NAME
+	"policies": {object: &changeMark{}, grant: noGrant, readable: true},
 
-	"link":     {object: &Link{}, readable: true},     // key suffix: HASH
-	"passkeys": {object: &Passkeys{}, readable: true}, // key suffix: NAME of the user
+	"link":     {object: &Link{}, grant: noGrant, readable: true},            // HASH
+	"passkeys": {object: &Passkeys{}, grant: grantOfCreator, readable: true}, // NAME of the user
 
-	"issuer":        {object: &Issuer{}, readable: true}, // key suffix: NAME
-	"issuers":       {object: &changeMark{}, readable: true},
-	"claimbinding":  {object: &ClaimBinding{}, readable: true}, // key suffix: NAME
-	"claimbindings": {object: &changeMark{}, readable: true},
-	"issuermark":    {object: &issuerMark{}}, // key suffix: NAME
-	"assertion":     {object: &assertion{}},  // key suffix: HASH
+	"issuer":        {object: &Issuer{}, grant: grantOfCreator, readable: true}, // NAME
+	"issuers":       {object: &changeMark{}, grant: noGrant, readable: true},
+	"claimbinding":  {object: &ClaimBinding{}, grant: grantOfCreator, readable: true}, // NAME
+	"claimbindings": {object: &changeMark{}, grant: noGrant, readable: true},
+	"issuermark":    {object: &issuerMark{}, grant: noGrant}, // NAME
+	"assertion":     {object: &assertion{}, grant: noGrant},  // HASH
 
-	"idprovider":  {object: &IDProvider{}, readable: true},
-	"idaudiences": {object: &IDAudiences{}, readable: true}, // key suffix: VAULT/PIPELINE
+	"idprovider":  {object: &IDProvider{}, grant: grantOfEditors, readable: true},
+	"idaudiences": {object: &IDAudiences{}, grant: grantOfEditors, readable: true}, // VAULT/PIPELINE
 
-	"sso":        {object: &SSOProvider{}, readable: true},
-	"ssoaccount": {object: &SSOAccount{}, readable: true}, // key suffix: USER
-	"ssosubject": {object: &ssoSubject{}},                 // key suffix: HASH of issuer and subject
+	"sso":        {object: &SSOProvider{}, grant: grantOfEditors, readable: true},
+	"ssoaccount": {object: &SSOAccount{}, grant: grantOfCreator, readable: true}, // USER
+	"ssosubject": {object: &ssoSubject{}, grant: noGrant},                        // HASH of issuer and subject
 
-	"vault":       {object: &Vault{}, readable: true},        // key suffix: NAME
-	"key":         {object: &keyHead{}, readable: true},      // key suffix: PURPOSE
-	"keygen":      {object: &WrappedKey{}},                   // key suffix: PURPOSE NUL GENERATION
-	"keyrotation": {object: &KeyRotation{}, readable: true},  // key suffix: NAME
-	"operators":   {object: &KeyHolderSet{}, readable: true}, // key suffix: "next" or "current"
-	"secret":      {object: &Secret{}, readable: true},       // key suffix: VAULT / PATH
-	"metadata":    {object: &Metadata{}, cold: true},         // key suffix: VAULT / PATH
-	"version":     {object: &storedVersion{}, cold: true},    // key suffix: VAULT / PATH NUL VERSION
-	"data":        {object: &EncryptedValue{}, cold: true},   // key suffix: VAULT / PATH NUL VERSION
+	"vault":       {object: &Vault{}, grant: noGrant, readable: true},               // NAME
+	"key":         {object: &keyHead{}, grant: noGrant, readable: true},             // PURPOSE
+	"keygen":      {object: &WrappedKey{}, grant: noGrant},                          // PURPOSE NUL GENERATION
+	"keyrotation": {object: &KeyRotation{}, grant: noGrant, readable: true},         // NAME
+	"operators":   {object: &KeyHolderSet{}, grant: grantOfEditors, readable: true}, // "next" or "current"
+	"secret":      {object: &Secret{}, grant: noGrant, readable: true},              // VAULT / PATH
+	"metadata":    {object: &Metadata{}, grant: noGrant, cold: true},                // VAULT / PATH
+	"version":     {object: &storedVersion{}, grant: noGrant, cold: true},           // VAULT / PATH NUL VERSION
+	"data":        {object: &EncryptedValue{}, grant: noGrant, cold: true},          // VAULT / PATH NUL VERSION
 
-	"rotation":       {object: &Rotation{}, readable: true}, // key suffix: VAULT / PATH
-	"rotations":      {object: &changeMark{}, readable: true},
-	"rotated":        {object: &RotationRecord{}, uncached: true},              // key suffix: VAULT / PATH NUL NUMBER
-	"pipeline":       {object: &Pipeline{}, readable: true},                    // key suffix: VAULT / NAME
-	"pipelinemark":   {object: &pipelineMark{}},                                // key suffix: VAULT / NAME
-	"pipelineuser":   {object: &PipelineUser{}, readable: true},                // key suffix: VAULT / NAME / PRINCIPAL
-	"runner":         {object: &runner{}, readable: true},                      // key suffix: PRINCIPAL
-	"sealrevocation": {object: &EncryptedVariableRevocation{}, readable: true}, // key suffix: VAULT / PIPELINE / HASH
+	"rotation":       {object: &Rotation{}, grant: grantOfEditors, readable: true}, // VAULT / PATH
+	"rotations":      {object: &changeMark{}, grant: noGrant, readable: true},
+	"rotated":        {object: &RotationRecord{}, grant: noGrant, uncached: true},              // VAULT / PATH NUL NUMBER
+	"pipeline":       {object: &Pipeline{}, grant: grantOfEditors, readable: true},             // VAULT / NAME
+	"pipelinemark":   {object: &pipelineMark{}, grant: noGrant},                                // VAULT / NAME
+	"pipelineuser":   {object: &PipelineUser{}, grant: grantOfEditors, readable: true},         // VAULT / NAME / PRINCIPAL
+	"runner":         {object: &runner{}, grant: noGrant, readable: true},                      // PRINCIPAL
+	"sealrevocation": {object: &EncryptedVariableRevocation{}, grant: noGrant, readable: true}, // VAULT / PIPELINE / HASH
 
-	"leaserole":  {object: &LeaseRole{}, readable: true},             // key suffix: VAULT / NAME
-	"leaseterms": {object: &leaseTerms{}},                            // key suffix: REVISION
-	"lease":      {object: &Lease{}, readable: true, uncached: true}, // key suffix: ID
-	"leasemark":  {object: &leaseMark{}},                             // key suffix: SCOPE
-	"leasedue":   {object: &marker{}, uncached: true},                // key suffix: TIME ID
-	"leasequeue": {object: &marker{}, uncached: true},                // key suffix: SERVER NUL TIME ID
-	"leasedead":  {object: &marker{}, uncached: true},                // key suffix: ID
-	"leaseof":    {object: &marker{}, uncached: true},                // key suffix: SCOPE NUL INDEX ID
+	"leaserole":  {object: &LeaseRole{}, grant: grantOfEditors, readable: true},      // VAULT / NAME
+	"leaseterms": {object: &leaseTerms{}, grant: noGrant},                            // REVISION
+	"lease":      {object: &Lease{}, grant: noGrant, readable: true, uncached: true}, // ID
+	"leasemark":  {object: &leaseMark{}, grant: noGrant},                             // SCOPE
+	"leasedue":   {object: &marker{}, grant: noGrant, uncached: true},                // TIME ID
+	"leasequeue": {object: &marker{}, grant: noGrant, uncached: true},                // SERVER NUL TIME ID
+	"leasedead":  {object: &marker{}, grant: noGrant, uncached: true},                // ID
+	"leaseof":    {object: &marker{}, grant: noGrant, uncached: true},                // SCOPE NUL INDEX ID
 
-	"upstream": {object: &Upstream{}, readable: true}, // key suffix: VAULT / NAME
+	"upstream": {object: &Upstream{}, grant: grantOfEditors, readable: true}, // VAULT / NAME
 
-	"consumer":  {object: &consumer{}},               // key suffix: PRINCIPAL / ID
-	"consumers": {object: &consumerCount{}},          // key suffix: PRINCIPAL, or none for the total count
-	"using":     {object: &marker{}, uncached: true}, // key suffix: VAULT / PATH NUL PRINCIPAL / ID
-	"event":     {object: &Event{}},                  // key suffix: INDEX ORDINAL
-	"events":    {object: &eventMark{}},
+	"consumer":     {object: &consumer{}, grant: noGrant},               // PRINCIPAL / ID
+	"consumercall": {object: &consumerCall{}, grant: noGrant},           // PRINCIPAL / ID
+	"consumers":    {object: &consumerCount{}, grant: noGrant},          // PRINCIPAL, or none for the total count
+	"using":        {object: &marker{}, grant: noGrant, uncached: true}, // VAULT / PATH NUL PRINCIPAL / ID
+	"event":        {object: &Event{}, grant: noGrant},                  // INDEX ORDINAL
+	"events":       {object: &eventMark{}, grant: noGrant},
 
-	"recipients": {object: &Recipients{}}, // key suffix: VAULT / PATH
-	"exposure":   {object: &exposure{}},   // key suffix: VAULT / PATH
+	"recipients": {object: &Recipients{}, grant: noGrant}, // VAULT / PATH
+	"exposure":   {object: &exposure{}, grant: noGrant},   // VAULT / PATH
 
-	"sink":       {object: &Sink{}, readable: true}, // key suffix: NAME
-	"sinks":      {object: &changeMark{}, readable: true},
-	"sinkcursor": {object: &SinkCursor{}},    // key suffix: NAME
-	"sinkchange": {object: &SinkChange{}},    // key suffix: ID
-	"archived":   {object: &ArchiveObject{}}, // key suffix: ID of the sink, TO FROM
-	"retention":  {object: &Retention{}, readable: true},
+	"sink":       {object: &Sink{}, grant: grantOfEditors, readable: true}, // NAME
+	"sinks":      {object: &changeMark{}, grant: noGrant, readable: true},
+	"sinkcursor": {object: &SinkCursor{}, grant: noGrant},        // NAME
+	"sinkchange": {object: &SinkChange{}, grant: grantOfCreator}, // ID
+	"archived":   {object: &ArchiveObject{}, grant: noGrant},     // ID of the sink, TO FROM
+	"retention":  {object: &Retention{}, grant: noGrant, readable: true},
 
-	"request": {object: &request{}, uncached: true}, // key suffix: REQUEST ID, PRINCIPAL
-	"expiry":  {object: &marker{}, uncached: true},  // key suffix: TIME, name of the object that expires
+	"request": {object: &request{}, grant: noGrant, uncached: true}, // REQUEST ID, PRINCIPAL
+	"expiry":  {object: &marker{}, grant: noGrant, uncached: true},  // TIME, name of the object that expires
 }
 
 // kindOf returns the table entry for a key, or the zero value if there is none.

@@ -1,6 +1,9 @@
 package fsm
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 // Apply compares the Raft index of every object in a read set, so each readable type must implement
 // indexed.
@@ -8,6 +11,23 @@ func TestReadableObjectsAreIndexed(t *testing.T) {
 	for name, kind := range stored {
 		if _, ok := kind.object.(indexed); kind.readable && !ok {
 			t.Errorf("read sets may name %s, and %T does not know its last change", name, kind.object)
+		}
+	}
+}
+
+// Disabling a user lists the user's grants by this classification, so a new type needs a decision.
+func TestEveryStoredTypeIsClassified(t *testing.T) {
+	for name, kind := range stored {
+		_, hasMAC := kind.object.(MACed)
+		_, namesAuthor := kind.object.(authored)
+		hasOrigin := slices.Contains([]string{"secretid", "certificate", "jointoken"}, name)
+		switch {
+		case kind.grant == 0:
+			t.Errorf("%s: set storedKind.grant: does it grant access or send data away?", name)
+		case kind.grant == grantOfEditors && !hasMAC:
+			t.Errorf("%s: Apply can't detect changes, because %T is not MACed", name, kind.object)
+		case (kind.grant == grantOfCreator) != (namesAuthor || hasOrigin):
+			t.Errorf("%s: exactly the grantOfCreator types implement authored or have an Origin", name)
 		}
 	}
 }

@@ -57,7 +57,7 @@ type PipelineDelete struct{ Vault, Name string }
 // applied as a command, which stores the revocation.
 type EncryptedVariableRevocation struct {
 	Vault, Pipeline string
-	Digest          []byte // SHA-256 of the encrypted variable
+	ID              []byte // ID of the encrypted variable, which all its re-encrypted copies share
 	By              string
 	Expires         int64 // when the encrypted variable expires; 0 if unknown
 	Created         int64
@@ -72,7 +72,7 @@ type EncryptedVariableRevocation struct {
 type Injection struct {
 	Vault, Pipeline    string
 	Refs               []Ref
-	EncryptedVariables [][]byte // digests of the encrypted variables
+	EncryptedVariables [][]byte // IDs of the encrypted variables
 }
 
 // runner is an index entry that maps a workload to its pipeline. It grants no access by itself: the
@@ -102,8 +102,8 @@ func ObjRunner(principal string) string { return "runner/" + principal }
 
 // ObjEncryptedVariableRevocation returns the database key under which an encrypted variable's
 // revocation is stored.
-func ObjEncryptedVariableRevocation(vault, pipeline string, digest []byte) string {
-	return revocationPrefix(vault, pipeline) + hex.EncodeToString(digest)
+func ObjEncryptedVariableRevocation(vault, pipeline string, id []byte) string {
+	return revocationPrefix(vault, pipeline) + hex.EncodeToString(id)
 }
 
 func revocationPrefix(vault, pipeline string) string {
@@ -135,7 +135,7 @@ func (EncryptedVariableRevocation) MACDomain() string { return "hizo/mac/sealrev
 
 // MACBody implements MACed. It covers the whole revocation.
 func (r EncryptedVariableRevocation) MACBody() []byte {
-	return tuple(nil).text(r.Vault).text(r.Pipeline).bytes(r.Digest).text(r.By).number(uint64(r.Expires))
+	return tuple(nil).text(r.Vault).text(r.Pipeline).bytes(r.ID).text(r.By).number(uint64(r.Expires))
 }
 
 // PipelineOf returns the pipeline that lists the given workload principal, and whether there is
@@ -177,7 +177,7 @@ func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 }
 
 // EncryptedVariableRevocations returns the revoked encrypted variables of a pipeline, sorted by
-// digest.
+// ID.
 func (s *Store) EncryptedVariableRevocations(vault, pipeline string) []EncryptedVariableRevocation {
 	return list[EncryptedVariableRevocation](s, revocationPrefix(vault, pipeline))
 }
@@ -306,13 +306,13 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 // apply revokes an encrypted variable permanently. To keep using the value, its owner must encrypt
 // it again.
 func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
-	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
+	if !isHash(b.ID) || b.Expires < 0 || b.By == "" {
 		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjPipeline(b.Vault, b.Pipeline)) == nil {
 		return reject(CodeNotFound)
 	}
-	name := ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, b.Digest)
+	name := ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, b.ID)
 	if t.lookup(name) != nil {
 		return reject(CodeExists)
 	}
@@ -346,11 +346,11 @@ func (b *Injection) inject(t *tx, audits int) outcome {
 		codes[i] = CodeOK
 	}
 	pipeline := t.lookup(ObjPipeline(b.Vault, b.Pipeline)) != nil
-	for i, digest := range b.EncryptedVariables {
+	for i, id := range b.EncryptedVariables {
 		switch {
 		case !pipeline:
 			codes[len(b.Refs)+i] = CodeNotFound
-		case t.lookup(ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, digest)) != nil:
+		case t.lookup(ObjEncryptedVariableRevocation(b.Vault, b.Pipeline, id)) != nil:
 			codes[len(b.Refs)+i] = CodeDenied
 		}
 	}
@@ -471,7 +471,7 @@ func (v *verifier) checkPipelines() {
 		case *runner:
 			runners--
 		case *EncryptedVariableRevocation:
-			if name != ObjEncryptedVariableRevocation(o.Vault, o.Pipeline, o.Digest) ||
+			if name != ObjEncryptedVariableRevocation(o.Vault, o.Pipeline, o.ID) ||
 				v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil {
 				v.reportf("revocation %q belongs to no pipeline", name)
 			}

@@ -19,7 +19,7 @@ func (w *fixture) pipeline(p fsm.Pipeline, create bool) fsm.Command {
 
 func (w *fixture) revokeEncrypted(pipeline, encrypt string, expires int64) fsm.Command {
 	return w.do(&fsm.EncryptedVariableRevocation{
-		Vault: "ml", Pipeline: pipeline, Digest: fsmtest.HashOf(encrypt), By: "user/alice", Expires: expires,
+		Vault: "ml", Pipeline: pipeline, ID: fsmtest.HashOf(encrypt), By: "user/alice", Expires: expires,
 	})
 }
 

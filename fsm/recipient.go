@@ -32,16 +32,19 @@ type Delivery struct {
 	// it uses. In that case, only reads of a specific version add the caller to the list of
 	// recipients.
 	Consumer bool
+	// Requester is stored with the recipient if Lifetime is set; see AccessReview.
+	Requester *Requester
 }
 
 // Recipient summarizes one principal's reads of one secret. Reads with a declared expiry
 // (Delivery.Lifetime) and reads without one are counted in separate entries.
 type Recipient struct {
-	Principal   string // empty in the overflow entry, which combines all principals beyond MaxRecipients
-	Version     uint32 // newest secret version that the principal received
-	Count       uint64 // number of reads
-	First, Last int64  // cluster times of the first and the last read
-	Until       int64  // cluster time until which the value must stay valid for this recipient; 0 if unknown
+	Principal   string     // empty in the overflow entry, which combines all principals beyond MaxRecipients
+	Version     uint32     // newest secret version that the principal received
+	Count       uint64     // number of reads
+	First, Last int64      // cluster times of the first and the last read
+	Until       int64      // cluster time until which the value must stay valid for this recipient; 0 if unknown
+	Requester   *Requester // context of the last read; nil if Until is 0, and in the overflow entry
 }
 
 // RecipientList holds the principals that received a secret between two rotations.
@@ -57,11 +60,13 @@ type Recipients struct {
 	Old      RecipientList // recipients of the value that the last rotation replaced
 }
 
-func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
+const prefixRecipients = "recipients/"
+
+func objRecipients(vault, path string) string { return prefixRecipients + vault + "/" + path }
 
 // add records that a principal received a secret version. It clones the list before changing it, so
-// it is safe to call on a shallow copy of a stored object.
-func (r *Recipients) add(principal string, version uint32, at, until int64) {
+// it is safe to call on a shallow copy of a stored object. It returns the changed entry.
+func (r *Recipients) add(principal string, version uint32, at, until int64) *Recipient {
 	l := &r.Current
 	if version < r.Promoted {
 		l = &r.Old
@@ -81,6 +86,7 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	e.Count++
 	e.Version, e.First, e.Last, e.Until = max(e.Version, version), min(e.First, at), max(e.Last,
 		at), max(e.Until, until)
+	return e
 }
 
 // addStale records a consumer as a recipient if the consumer's registration has expired. The
@@ -154,7 +160,9 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 		if ref.Version = out.versions[i]; !noted[ref] {
 			noted[ref] = true
 			r := t.recipients(ref.Vault, ref.Path)
-			r.add(t.cmd.Principal, ref.Version, t.time, until)
+			if e := r.add(t.cmd.Principal, ref.Version, t.time, until); until != 0 && e.Principal != "" {
+				e.Requester = b.Requester
+			}
 			t.put(objRecipients(ref.Vault, ref.Path), r)
 		}
 	}
@@ -200,8 +208,8 @@ func (t *tx) promoteRecipients(r *Rotation) {
 // keepAsRecipient records an expired consumer as a recipient of its secrets. Call it before
 // deleting the consumer.
 func (t *tx) keepAsRecipient(c *consumer) {
-	for _, u := range c.Uses {
-		if t.tracksRecipients(u.Vault, u.Path) {
+	for i, u := range c.Uses {
+		if !c.Denied[i] && t.tracksRecipients(u.Vault, u.Path) {
 			r := t.recipients(u.Vault, u.Path)
 			r.addStale(c.describeUse(&u), t.time)
 			t.put(objRecipients(u.Vault, u.Path), r)
@@ -262,7 +270,7 @@ func (v *verifier) checkRecipients() {
 		if !ok {
 			continue
 		}
-		if head := find[Secret](v, "secret/"+strings.TrimPrefix(name, "recipients/")); head == nil ||
+		if head := find[Secret](v, "secret/"+strings.TrimPrefix(name, prefixRecipients)); head == nil ||
 			r.Promoted > head.Current {
 			v.reportf("%q has no secret that has reached version %d", name, r.Promoted)
 		}

@@ -290,6 +290,7 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		}
 		s.MAC, s.Changed = mac, t.index
 		t.put(ObjSink(s.Name), &s)
+		t.addAuthors(ObjSink(s.Name), c.By, c.Confirmation.By)
 	}
 	t.touchMark(ObjSinks)
 	return done()

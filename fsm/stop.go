@@ -48,10 +48,13 @@ func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 }
 
 // ConsumersOf returns up to limit entries that describe which secrets a principal's registered
-// consumers use.
+// consumers use. It omits the secrets to which the principal has lost access.
 func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 	for _, c := range listAfter[consumer](s, ObjConsumer(principal, ""), "") {
 		for i := range c.Uses {
+			if c.Denied[i] {
+				continue
+			}
 			if out = append(out, c.describeUse(&c.Uses[i])); len(out) == limit {
 				return out
 			}

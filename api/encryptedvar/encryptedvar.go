@@ -4,8 +4,9 @@
 // docs/encrypted-variable-format.md describes the format.
 //
 //	text  = "hizo:v1:" base64url(raw), without padding
-//	raw   = key id(16) value id(16) expires(8, Unix seconds) hybrid message
-//	info  = tuple(domain, cluster, vault, pipeline, variable, key id, value id, expires)
+//	raw   = key id(16) nonce(16) expires(8, Unix seconds) hybrid message
+//	info  = tuple(domain, cluster, vault, pipeline, variable, key id, nonce, expires)
+//	id    = nonce expires
 //	plain = info uint32(len(value)) value zeros, up to the next padded size
 //
 // The HPKE info string binds a ciphertext to one variable, so a copy cannot be decrypted as a
@@ -22,6 +23,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math"
@@ -40,10 +42,11 @@ const Prefix = "hizo:v1:"
 // Sizes and size limits, in bytes.
 const (
 	KeyIDSize = 16
-	IDSize    = 16
+	NonceSize = 16
+	IDSize    = NonceSize + 8
 	MaxValue  = 64 << 10 // half of Linux's size limit for one environment variable
 
-	headSize = KeyIDSize + IDSize + 8
+	headSize = KeyIDSize + IDSize
 	infoSize = 8*4 + len(domain) + 16 + name.MaxVault + name.MaxPipeline + name.MaxVariable + headSize
 	maxRaw   = headSize + hybrid.Overhead + infoSize + maxPadded
 	minRaw   = headSize + hybrid.Overhead + minPadded
@@ -60,6 +63,8 @@ const domain = "hizo/seal/v1"
 var (
 	// ErrFormat means that a text is not an encrypted variable, or is truncated.
 	ErrFormat = errors.New("not an encrypted variable (hizo:v1:…): it is truncated, modified, or of another version; copy or encrypt it again")
+	// ErrID means that a text is not the ID of an encrypted variable.
+	ErrID = errors.New("not the ID of an encrypted variable: an ID has 48 hex digits, and `hizo audit search` shows it")
 	// ErrOpen means that a ciphertext was created for another Target or key, or was modified.
 	ErrOpen = errors.New(
 		"cannot decrypt the variable: it was encrypted for another variable, pipeline or cluster, or was modified")
@@ -78,12 +83,12 @@ type Target struct {
 	Variable string
 }
 
-// Variable is an encrypted variable. The KeyID, ID and Expires fields are stored in plaintext, and
+// Variable is an encrypted variable. The KeyID, Nonce and Expires fields are stored in plaintext, and
 // can be trusted only after Open has succeeded.
 type Variable struct {
 	KeyID   [KeyIDSize]byte
-	ID      [IDSize]byte // random identifier
-	Expires int64        // expiry in Unix seconds
+	Nonce   [NonceSize]byte // chosen at random by New
+	Expires int64           // expiry in Unix seconds
 
 	text    string
 	message []byte
@@ -112,25 +117,55 @@ func Parse(text string) (*Variable, error) {
 	}
 	s := &Variable{text: text, message: raw[headSize:]}
 	copy(s.KeyID[:], raw)
-	copy(s.ID[:], raw[KeyIDSize:])
-	expires := binary.BigEndian.Uint64(raw[KeyIDSize+IDSize:])
-	if expires == 0 || expires > math.MaxInt64/1000 { // the expiry must not overflow when converted to milliseconds
+	copy(s.Nonce[:], raw[KeyIDSize:])
+	if s.Expires = ID(raw[KeyIDSize:]).Expires(); s.Expires == 0 {
 		return nil, ErrFormat
 	}
-	s.Expires = int64(expires)
 	return s, nil
+}
+
+// ID identifies an encrypted variable and all copies that Reencrypt makes of it. Revocations name
+// the ID. It consists of the nonce and the expiry, which the encryption authenticates. Because the
+// expiry is part of the ID, a revocation lasts as long as every copy that it applies to.
+type ID [IDSize]byte
+
+// ParseID parses the result of ID.String, or returns ErrID.
+func ParseID(text string) (ID, error) {
+	b, err := hex.DecodeString(text)
+	if err != nil || len(b) != IDSize || ID(b).Expires() == 0 {
+		return ID{}, ErrID
+	}
+	return ID(b), nil
+}
+
+// String returns the ID as 48 hex digits.
+func (id ID) String() string { return hex.EncodeToString(id[:]) }
+
+// Expires returns the expiry in Unix seconds, or 0 if the ID is invalid.
+func (id ID) Expires() int64 {
+	expires := binary.BigEndian.Uint64(id[NonceSize:])
+	if expires > math.MaxInt64/1000 { // the expiry must not overflow when converted to milliseconds
+		return 0
+	}
+	return int64(expires)
+}
+
+// ID returns the variable's ID.
+func (s *Variable) ID() (id ID) {
+	copy(id[:], s.Nonce[:])
+	binary.BigEndian.PutUint64(id[NonceSize:], uint64(s.Expires))
+	return id
 }
 
 // Text returns the encoded form, as it appears in a configuration.
 func (s *Variable) Text() string { return s.text }
 
-// Digest is the SHA-256 of the text.
+// Digest is the SHA-256 of the text. Unlike the ID, it differs between re-encrypted copies.
 func (s *Variable) Digest() [sha256.Size]byte { return sha256.Sum256([]byte(s.text)) }
 
 func (s *Variable) head() []byte {
-	b := append(make([]byte, 0, maxRaw/16), s.KeyID[:]...)
-	b = append(b, s.ID[:]...)
-	return binary.BigEndian.AppendUint64(b, uint64(s.Expires))
+	id := s.ID()
+	return append(append(make([]byte, 0, maxRaw/16), s.KeyID[:]...), id[:]...)
 }
 
 func (s *Variable) info(p Target) []byte {
@@ -140,30 +175,37 @@ func (s *Variable) info(p Target) []byte {
 	b = aad.AppendString(b, p.Pipeline)
 	b = aad.AppendString(b, p.Variable)
 	b = aad.AppendBytes(b, s.KeyID[:])
-	b = aad.AppendBytes(b, s.ID[:])
+	b = aad.AppendBytes(b, s.Nonce[:])
 	return aad.AppendUint64(b, uint64(s.Expires))
 }
 
 // New encrypts a value for the target variable p, using the pipeline's public key. The caller must
 // first validate `expires` (Unix seconds) with CheckExpiry.
 func New(public []byte, p Target, expires int64, value secret.Bytes) (*Variable, error) {
+	s := &Variable{Expires: expires}
+	rand.Read(s.Nonce[:])
+	return s.Reencrypt(public, p, value)
+}
+
+// Reencrypt returns a copy of s that is encrypted to another public key, and has the same ID. The
+// `value` argument must be the result of s.Open.
+func (s *Variable) Reencrypt(public []byte, p Target, value secret.Bytes) (*Variable, error) {
 	if err := p.check(); err != nil {
 		return nil, err
 	}
 	if value.Len() > MaxValue {
 		return nil, ErrTooLarge
 	}
-	s := &Variable{KeyID: KeyID(public), Expires: expires}
-	rand.Read(s.ID[:])
-	info := s.info(p)
+	next := &Variable{KeyID: KeyID(public), Nonce: s.Nonce, Expires: s.Expires}
+	info := next.info(p)
 	plain := pad(info, value)
 	defer plain.Wipe()
 	var err error
-	if s.message, err = hybrid.Seal(public, info, plain.Reveal()); err != nil {
+	if next.message, err = hybrid.Seal(public, info, plain.Reveal()); err != nil {
 		return nil, err
 	}
-	s.text = Prefix + base64.RawURLEncoding.EncodeToString(append(s.head(), s.message...))
-	return s, nil
+	next.text = Prefix + base64.RawURLEncoding.EncodeToString(append(next.head(), next.message...))
+	return next, nil
 }
 
 func (p Target) check() error {

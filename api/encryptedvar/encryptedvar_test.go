@@ -41,7 +41,7 @@ func make1(t testing.TB, k *hybrid.Key, p encryptedvar.Target, value string) *en
 		t.Fatal(err)
 	}
 	back, err := encryptedvar.Parse(s.Text())
-	if err != nil || back.Text() != s.Text() || back.KeyID != s.KeyID || back.ID != s.ID || back.Expires != s.Expires ||
+	if err != nil || back.Text() != s.Text() || back.KeyID != s.KeyID || back.Nonce != s.Nonce || back.Expires != s.Expires ||
 		back.Digest() != s.Digest() {
 		t.Fatalf("%+v is read as %+v, %v", s, back, err)
 	}
@@ -73,7 +73,7 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 		t.Errorf("another key: %v", err)
 	}
 	twin := make1(t, k, target, "hunter2")
-	if twin.ID == s.ID || twin.Digest() == s.Digest() {
+	if twin.Nonce == s.Nonce || twin.Digest() == s.Digest() {
 		t.Error("two encryptions are equal")
 	}
 }
@@ -100,7 +100,7 @@ func TestEveryBitCounts(t *testing.T) {
 	}
 }
 
-// A ciphertext has only one encoding, so revoking its digest cannot be bypassed by re-encoding it.
+// A ciphertext has only one encoding, so its digest in the audit log identifies it.
 func TestOneSpelling(t *testing.T) {
 	at := target
 	text := make1(t, keyOf(t, 1), at, "hunter2").Text()
@@ -220,8 +220,8 @@ func TestVectors(t *testing.T) {
 	k := keyOf(t, 1)
 	if *update {
 		s := make1(t, k, target, "hunter2")
-		out := fmt.Sprintf("seed %x\nkey-id %x\nvalue-id %x\nexpires %d\ncluster %x\ntarget %s/%s %s\nvalue %q\ntext %s\n",
-			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, target.Cluster, target.Vault, target.Pipeline,
+		out := fmt.Sprintf("seed %x\nkey-id %x\nnonce %x\nexpires %d\ncluster %x\ntarget %s/%s %s\nvalue %q\ntext %s\n",
+			bytes.Repeat([]byte{1}, 32), s.KeyID, s.Nonce, s.Expires, target.Cluster, target.Vault, target.Pipeline,
 			target.Variable, "hunter2", s.Text())
 		if err := os.MkdirAll("testdata", 0o755); err != nil {
 			t.Fatal(err)
@@ -235,7 +235,7 @@ func TestVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["value-id"] ||
+	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.Nonce[:]) != vector["nonce"] ||
 		fmt.Sprint(s.Expires) != vector["expires"] {
 		t.Errorf("the head is read as %+v", s)
 	}

@@ -178,6 +178,7 @@ type Caller struct {
 	Binding    string
 	Claims     map[string]string // claims from the workload's identity provider
 
+	token       fsm.Token
 	private     []byte // Claims, encoded for the encrypted part of audit records
 	privateHTTP []byte // same as the `private` field, plus the claim protocol=http
 	reads       []fsm.Read
@@ -334,7 +335,7 @@ func (g *Gate) loadCaller(ctx context.Context, a *Attempt, token *fsm.Token, rea
 	return &Caller{
 		Principal: principal, Name: token.Principal, Roles: roles, Method: token.Method,
 		Expires: token.Expires, MaxExpires: token.MaxExpires, Claims: claims, Issuer: token.Issuer,
-		Binding: token.Binding, reads: reads, limits: g.limiter.Principal(token.Principal),
+		Binding: token.Binding, token: *token, reads: reads, limits: g.limiter.Principal(token.Principal),
 	}, nil
 }
 

@@ -2937,8 +2937,8 @@ func (x *StopIdentityRequest) GetReason() string {
 }
 
 type ListGrantsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // user/NAME or workload/NAME; a bare NAME is a user
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2975,9 +2975,9 @@ func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
-func (x *ListGrantsRequest) GetUser() string {
+func (x *ListGrantsRequest) GetPrincipal() string {
 	if x != nil {
-		return x.User
+		return x.Principal
 	}
 	return ""
 }
@@ -2990,13 +2990,14 @@ func (x *ListGrantsRequest) GetAfter() string {
 }
 
 type Grant struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// KIND/NAME, where KIND is secret-id, certificate, join-token, password, binding, issuer or
-	// policy.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // what the grant allows, such as "workload/train logs in"
-	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0 if the grant never expires
-	UsedUnix      int64  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`          // time of last use; 0: unknown
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                   // KIND/NAME, such as "upstream/ml/llm"; only KIND for cluster-wide settings
+	Allows      string                 `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // what the grant allows, such as "workload/train logs in"
+	ExpiresUnix int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0 if the grant never expires
+	UsedUnix    int64                  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`          // time of last use; 0: unknown
+	// true if RevokeGrant accepts the grant; others may be in use by colleagues, and need a review
+	Revocable     bool   `protobuf:"varint,5,opt,name=revocable,proto3" json:"revocable,omitempty"`
+	Command       string `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"` // the `hizo` command that inspects or removes the grant
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3057,6 +3058,20 @@ func (x *Grant) GetUsedUnix() int64 {
 		return x.UsedUnix
 	}
 	return 0
+}
+
+func (x *Grant) GetRevocable() bool {
+	if x != nil {
+		return x.Revocable
+	}
+	return false
+}
+
+func (x *Grant) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
 }
 
 type ListGrantsResponse struct {
@@ -5372,7 +5387,7 @@ type Release struct {
 	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // name of the field or variable; empty means all fields
 	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // secret version; 0 for a backup, which contains all versions
-	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or digest of the encrypted variable
+	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or ID of the encrypted variable
 	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that the principal was running; set only for users
 	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
 	// The next two fields are set only if the caller has the Auditor role.
@@ -9219,16 +9234,18 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x13StopIdentityRequest\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06rotate\x18\x02 \x03(\tR\x06rotate\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"L\n" +
-	"\x11ListGrantsRequest\x12\x12\n" +
-	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"V\n" +
+	"\x11ListGrantsRequest\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"s\n" +
+	"\x06_after\"\xab\x01\n" +
 	"\x05Grant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06allows\x18\x02 \x01(\tR\x06allows\x12!\n" +
 	"\fexpires_unix\x18\x03 \x01(\x03R\vexpiresUnix\x12\x1b\n" +
-	"\tused_unix\x18\x04 \x01(\x03R\busedUnix\"P\n" +
+	"\tused_unix\x18\x04 \x01(\x03R\busedUnix\x12\x1c\n" +
+	"\trevocable\x18\x05 \x01(\bR\trevocable\x12\x18\n" +
+	"\acommand\x18\x06 \x01(\tR\acommand\"P\n" +
 	"\x12ListGrantsResponse\x12&\n" +
 	"\x06grants\x18\x01 \x03(\v2\x0e.hizo.v1.GrantR\x06grants\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\">\n" +

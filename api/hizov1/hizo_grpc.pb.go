@@ -1272,10 +1272,10 @@ type IdentityServiceClient interface {
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(ctx context.Context, in *RevokeTokensRequest, opts ...grpc.CallOption) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions (grants) that a given user has created and
-	// that are still valid.
+	// ListGrants lists everything that a user or workload has created or changed, and that grants
+	// access or sends data out of the cluster.
 	ListGrants(ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption) (*ListGrantsResponse, error)
-	// RevokeGrant revokes one credential or permission that ListGrants returned, and the tokens that
+	// RevokeGrant revokes one revocable grant that ListGrants returned, and the tokens that
 	// were issued through it.
 	RevokeGrant(ctx context.Context, in *RevokeGrantRequest, opts ...grpc.CallOption) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
@@ -1483,10 +1483,10 @@ type IdentityServiceServer interface {
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(context.Context, *RevokeTokensRequest) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions (grants) that a given user has created and
-	// that are still valid.
+	// ListGrants lists everything that a user or workload has created or changed, and that grants
+	// access or sends data out of the cluster.
 	ListGrants(context.Context, *ListGrantsRequest) (*ListGrantsResponse, error)
-	// RevokeGrant revokes one credential or permission that ListGrants returned, and the tokens that
+	// RevokeGrant revokes one revocable grant that ListGrants returned, and the tokens that
 	// were issued through it.
 	RevokeGrant(context.Context, *RevokeGrantRequest) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.

@@ -1029,11 +1029,13 @@ func (x *PipelineKeyResponse) GetOldUntilUnix() int64 {
 }
 
 type RevokeEncryptedVariableRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext to revoke (hizo:v1:…); set either this field or `digest`
-	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`       // SHA-256 of the ciphertext
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Vault     string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Encrypted string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext to revoke (hizo:v1:…); set either this field or `id`
+	// ID of the encrypted variable, 48 hex digits. Re-encryption keeps the ID, so a revocation
+	// applies to all copies.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1089,17 +1091,17 @@ func (x *RevokeEncryptedVariableRequest) GetEncrypted() string {
 	return ""
 }
 
-func (x *RevokeEncryptedVariableRequest) GetDigest() []byte {
+func (x *RevokeEncryptedVariableRequest) GetId() string {
 	if x != nil {
-		return x.Digest
+		return x.Id
 	}
-	return nil
+	return ""
 }
 
 type RevokeEncryptedVariableResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // when the revoked ciphertext would have expired; 0 if unknown
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // when the encrypted variable would have expired
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1134,11 +1136,11 @@ func (*RevokeEncryptedVariableResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *RevokeEncryptedVariableResponse) GetDigest() []byte {
+func (x *RevokeEncryptedVariableResponse) GetId() string {
 	if x != nil {
-		return x.Digest
+		return x.Id
 	}
-	return nil
+	return ""
 }
 
 func (x *RevokeEncryptedVariableResponse) GetExpiresUnix() int64 {
@@ -1547,14 +1549,14 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x04file\x18\x01 \x01(\fR\x04file\x12&\n" +
 	"\x03key\x18\x02 \x01(\v2\x14.hizo.v1.PipelineKeyR\x03key\x12\x15\n" +
 	"\x06old_id\x18\x03 \x01(\tR\x05oldId\x12$\n" +
-	"\x0eold_until_unix\x18\x04 \x01(\x03R\foldUntilUnix\"\x80\x01\n" +
+	"\x0eold_until_unix\x18\x04 \x01(\x03R\foldUntilUnix\"x\n" +
 	"\x1eRevokeEncryptedVariableRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
-	"\tencrypted\x18\x03 \x01(\tR\tencrypted\x12\x16\n" +
-	"\x06digest\x18\x04 \x01(\fR\x06digest\"\\\n" +
-	"\x1fRevokeEncryptedVariableResponse\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\fR\x06digest\x12!\n" +
+	"\tencrypted\x18\x03 \x01(\tR\tencrypted\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"T\n" +
+	"\x1fRevokeEncryptedVariableResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fexpires_unix\x18\x02 \x01(\x03R\vexpiresUnix\"\xb4\x01\n" +
 	"\x10ReencryptRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +

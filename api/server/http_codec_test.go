@@ -15,7 +15,7 @@ import (
 // content, or it rejects plain text and has a companion field that accepts text.
 func TestNoRequestTakesTextForBytes(t *testing.T) {
 	madeByPrograms := []string{
-		"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr", "digest",
+		"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr",
 	}
 	checked := 0
 	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {

@@ -81,7 +81,7 @@ func TestWorkloadLogins(t *testing.T) {
 	for _, token := range tokens {
 		anonymous.as(token).want(lookup, 200, "auth/approle/login")
 	}
-	for _, grant := range must(identities.ListGrants(ctx, &hizov1.ListGrantsRequest{User: "alice"})).GetGrants() {
+	for _, grant := range must(identities.ListGrants(ctx, &hizov1.ListGrantsRequest{Principal: "alice"})).GetGrants() {
 		if strings.Contains(grant.GetAllows(), "3 of 3") {
 			must(identities.RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "alice", Grant: grant.GetName()}))
 		}

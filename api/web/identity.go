@@ -30,6 +30,9 @@ type identityView struct {
 	Leases    *hizov1.ListLeasesResponse
 	LeasesErr error
 
+	Grants    *hizov1.ListGrantsResponse // loaded only for a disabled identity
+	GrantsErr error
+
 	Given    []givenValue
 	GivenErr error
 	Partial  bool            // whether the list in the Given field may be incomplete
@@ -71,6 +74,10 @@ func loadIdentity(r *request) (page, error) {
 	}
 	v.Leases, v.LeasesErr = hizov1.NewLeaseServiceClient(r.conn).List(r.ctx,
 		&hizov1.ListLeasesRequest{Identity: v.Name, Limit: identityLeases})
+	if shown.GetIdentity().GetDisabled() {
+		v.Grants, v.GrantsErr = hizov1.NewIdentityServiceClient(r.conn).ListGrants(r.ctx,
+			&hizov1.ListGrantsRequest{Principal: v.Name})
+	}
 	question, since := &hizov1.WhatRequest{Principal: v.Name}, ""
 	if !v.AllTime {
 		question.SinceUnixMs, since = time.Now().Add(-identityPeriod).UnixMilli(), " --since 30d"

@@ -35,7 +35,7 @@ func (r *Random) pipeline(who string) fsm.Command {
 		return r.Command(who, "pipeline.delete", where, &fsm.PipelineDelete{Vault: vault, Name: name})
 	case 1, 2, 3:
 		body := fsm.EncryptedVariableRevocation{
-			Vault: vault, Pipeline: name, Digest: HashOf(r.name("variable", 9)), By: who, MAC: []byte("mac"),
+			Vault: vault, Pipeline: name, ID: HashOf(r.name("variable", 9)), By: who, MAC: []byte("mac"),
 		}
 		if r.rng.IntN(3) > 0 {
 			body.Expires = r.expires()

@@ -369,7 +369,7 @@ func (r *Random) consumer(who string) fsm.Command {
 	switch r.rng.IntN(7) {
 	case 0, 1:
 		return r.Command(who, "consumer", id, &fsm.ConsumerPut{
-			ID: id, TTL: int64(r.rng.IntN(3_600_000)), Uses: uses,
+			ID: id, TTL: int64(r.rng.IntN(3_600_000)), Uses: uses, Sent: r.Time, Requester: &fsm.Requester{},
 		})
 	case 2, 3, 4:
 		if have, ok := r.store.Consumer(who, id); ok {
@@ -381,6 +381,14 @@ func (r *Random) consumer(who string) fsm.Command {
 		return r.Command(who, "consumer", id, &fsm.ConsumerAck{ID: id, Uses: uses})
 	case 5:
 		return r.Command(who, "consumer", id, &fsm.ConsumerLeave{ID: id})
+	}
+	if r.Time%2 == 0 {
+		review := &fsm.AccessReview{}
+		for c := range r.store.Registrations() {
+			c.Revoked, c.Denied = c.ID == id, append([]bool{!c.Denied[0]}, c.Denied[1:]...)
+			review.Consumers = append(review.Consumers, c.ConsumerReview)
+		}
+		return r.Command("node/n1", "consumer", "", review)
 	}
 	return r.Command("node/n1", "consumer", "", &fsm.ConsumerHeartbeats{Consumers: []fsm.ConsumerName{
 		{Principal: who, ID: id}, {Principal: r.principal(), ID: r.name("c", 3)},

@@ -1,11 +1,13 @@
 package auditquery
 
 import (
-	"encoding/hex"
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
@@ -95,7 +97,7 @@ func TrimDetail(detail string) string {
 }
 
 // ReleasedPart parses an audit record's detail text, and returns the field name and ID of the
-// disclosed value. It recognizes "field F …", "variable V sha256:DIGEST", "id-token:AUDIENCE" and
+// disclosed value. It recognizes "field F …", "variable V id:ID …", "id-token:AUDIENCE" and
 // "lease ID …". Any other text means that all fields were disclosed.
 func ReleasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
@@ -107,7 +109,8 @@ func ReleasedPart(detail string) (field, id string) {
 	case "field":
 		return word, ""
 	case "variable":
-		return word, strings.TrimPrefix(rest, EncryptedVariableID(nil))
+		id, _, _ = strings.Cut(strings.TrimPrefix(rest, "id:"), " ")
+		return word, id
 	case "lease":
 		return "", word
 	}
@@ -137,6 +140,13 @@ func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 // audit log, so it must not change.
 const DetailIDToken = "id-token:"
 
-// EncryptedVariableID returns the ID under which audit records and responses name the encrypted
-// variable with the given SHA-256 digest.
-func EncryptedVariableID(digest []byte) string { return "sha256:" + hex.EncodeToString(digest) }
+// EncryptedVariableDetail returns the audit detail "variable NAME id:ID sha256:DIGEST" for the text
+// of an encrypted variable. The digest tells copies apart, and exposes a different value that was
+// encrypted under a known ID. A malformed text has no ID.
+func EncryptedVariableDetail(variable, text string) string {
+	detail := "variable " + variable
+	if v, err := encryptedvar.Parse(text); err == nil {
+		detail += " id:" + v.ID().String()
+	}
+	return fmt.Sprintf("%s sha256:%x", detail, sha256.Sum256([]byte(text)))
+}

@@ -24,9 +24,14 @@ func EncryptionContext(v gate.View, p *fsm.Pipeline, variable string) encryptedv
 // its audit record has committed.
 type OpenedValue struct {
 	Encrypted *encryptedvar.Variable
-	Digest    []byte
 	Value     secret.Bytes
 	Old       bool // whether the value is encrypted to an older pipeline key
+}
+
+// ID returns the ID by which the state machine checks for a revocation.
+func (o *OpenedValue) ID() []byte {
+	id := o.Encrypted.ID()
+	return id[:]
 }
 
 // OpenEncrypted decrypts the ciphertext of a pipeline variable. It denies the call if the value has
@@ -49,8 +54,8 @@ func OpenEncrypted(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Op
 	// so read the revocation before the time: a revoked variable then appears as either revoked or
 	// expired. Read Store.KeyMark last, because it records expiries that must hold even if cluster
 	// time is set back.
-	digest := encrypted.Digest()
-	revocation := fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, digest[:])
+	id := encrypted.ID()
+	revocation := fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, id[:])
 	a.DependOn(revocation)
 	revoked := a.Store.Index(revocation) != 0
 	now := max(a.Now, a.Store.Time())
@@ -87,7 +92,7 @@ func OpenEncrypted(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Op
 	case err != nil:
 		return nil, err
 	}
-	return &OpenedValue{Encrypted: encrypted, Digest: digest[:], Value: value, Old: k.Until != 0}, nil
+	return &OpenedValue{Encrypted: encrypted, Value: value, Old: k.Until != 0}, nil
 }
 
 // PipelineKey derives a key pair of a pipeline.

@@ -188,39 +188,52 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 }
 
 // SetConsumerSubjects is like Attempt.SetSubjects, for calls in which a client reports which
-// secrets it uses. In these calls only, permission to connect to an upstream also counts as
-// permission for that upstream's secret.
+// secrets it uses. See ConsumerSubject.
 func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	if err := a.SetSubjects(subjects); err != nil {
 		return err
 	}
 	for i, t := range a.Subjects {
-		if allowed, err := a.Allows(t); err != nil {
-			return err
-		} else if allowed {
-			continue
-		}
-		of, err := name.ParseResource(t.Name)
-		if err != nil {
+		var access bool
+		var err error
+		// If one secret is denied, the whole call will be, so skip the remaining secrets.
+		if a.Subjects[i], access, err = ConsumerSubject(a, t); !access || err != nil {
 			return err
 		}
-		list := UpstreamsWith(a.Store, of, "")
-		at := slices.IndexFunc(list, func(u fsm.Upstream) bool {
-			connect := gate.Subject{Action: policy.Connect, Resource: UpstreamResource(u), Name: u.Vault + "/" + u.Name}
-			// ignore the error: package gate reports it when it authorizes the call
-			allowed, _ := a.Allows(connect)
-			return allowed
-		})
-		if at < 0 {
-			return nil // this secret is denied, so the whole call will be; skip the remaining secrets
-		}
-		u, _, err := FindUpstream(a, name.Upstream{Vault: list[at].Vault, Name: list[at].Name})
-		if err != nil {
-			return err
-		}
-		a.Subjects[i].Granted = u.Secret == of.Path
 	}
 	return nil
+}
+
+// ConsumerSubject takes the subject for consuming a secret, and returns the subject to authorize.
+// A consumer needs access to the secret: it must be allowed to inject the secret, or to connect to
+// an upstream that uses it. Otherwise `access` is false, and the policies deny the returned subject.
+// Call Attempt.CallerRun first.
+func ConsumerSubject(a *gate.Attempt, t gate.Subject) (_ gate.Subject, access bool, err error) {
+	a.MarkGranted(&t)
+	inject := t
+	inject.Action, inject.Fallback = policy.Inject, ""
+	if allowed, err := a.Allows(inject); allowed || err != nil {
+		return t, allowed, err
+	}
+	of, err := name.ParseResource(t.Name)
+	if err != nil {
+		return t, false, err
+	}
+	for _, u := range UpstreamsWith(a.Store, of, "") {
+		connect := gate.Subject{Action: policy.Connect, Resource: UpstreamResource(u), Name: u.Vault + "/" + u.Name}
+		// ignore the error: package gate reports it when it authorizes the call
+		if allowed, _ := a.Allows(connect); !allowed {
+			continue
+		}
+		if u, _, err = FindUpstream(a, name.Upstream{Vault: u.Vault, Name: u.Name}); err != nil || u.Secret == of.Path {
+			t.Granted = true
+			return t, err == nil, err
+		}
+	}
+	if allowed, err := a.Allows(t); !allowed {
+		return t, false, err
+	}
+	return inject, false, nil
 }
 
 // UpstreamsWith returns the upstreams that take their credential from the given secret. If a field

@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/hex"
 	"math"
 	"slices"
@@ -20,8 +19,8 @@ import (
 )
 
 // Reencrypt re-encrypts variables to the newest key of their pipeline. The PipelineOwner role is
-// enough, because the plaintext never leaves the cluster. Each value keeps its name and expiry, and
-// gets its own audit record. A value is rejected if a run of the pipeline could not decrypt it
+// enough, because the plaintext never leaves the cluster. Each value keeps its name, ID and expiry,
+// and gets its own audit record. A value is rejected if a run of the pipeline could not decrypt it
 // either.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newReencryption(req)
@@ -96,9 +95,8 @@ func (re *reencryption) prepare(a *gate.Attempt) error {
 	}
 	a.Subjects = nil
 	for _, item := range re.items {
-		digest := sha256.Sum256([]byte(item.GetEncrypted()))
 		t := request.OnPipeline(policy.PipelineReencrypt, where,
-			"variable "+item.GetVariable()+" "+auditquery.EncryptedVariableID(digest[:]))
+			auditquery.EncryptedVariableDetail(item.GetVariable(), item.GetEncrypted()))
 		if !re.exists {
 			t.Resource, t.Name = policy.System(), ""
 			if re.named != (name.PipelineName{}) {
@@ -136,8 +134,8 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.encrypted[i].Expires,
 		}
 		if o.Old {
-			again, err := encryptedvar.New(pair.Public(), grant.EncryptionContext(a.View, p, item.GetVariable()),
-				re.encrypted[i].Expires, o.Value)
+			again, err := o.Encrypted.Reencrypt(pair.Public(), grant.EncryptionContext(a.View, p, item.GetVariable()),
+				o.Value)
 			if err != nil {
 				o.Value.Wipe()
 				return nil, err
@@ -146,12 +144,13 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 		}
 		o.Value.Wipe()
 		re.out = append(re.out, out)
-		body.EncryptedVariables = append(body.EncryptedVariables, o.Digest)
+		body.EncryptedVariables = append(body.EncryptedVariables, o.ID())
 	}
 	return body, nil
 }
 
-// RevokeEncryptedVariable revokes one encrypted variable, so that it can no longer be decrypted.
+// RevokeEncryptedVariable revokes one encrypted variable and all its re-encrypted copies, so that
+// they can no longer be decrypted.
 func (s *Service) RevokeEncryptedVariable(
 	ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest,
 ) (*hizov1.RevokeEncryptedVariableResponse, error) {
@@ -159,38 +158,37 @@ func (s *Service) RevokeEncryptedVariable(
 	if err != nil {
 		return nil, err
 	}
-	digest, expires := req.GetDigest(), int64(0)
+	var id encryptedvar.ID
 	switch {
-	case (req.GetEncrypted() == "") == (len(digest) == 0):
-		return nil, apierror.Invalid("encrypted", "give the encrypted variable or its digest")
+	case (req.GetEncrypted() == "") == (req.GetId() == ""):
+		return nil, apierror.Invalid("encrypted", "give the encrypted variable or its ID")
 	case req.GetEncrypted() != "":
 		encrypted, err := encryptedvar.Parse(req.GetEncrypted())
 		if err != nil {
 			return nil, apierror.Invalid("encrypted", "%v", err)
 		}
-		sum := encrypted.Digest()
-		digest, expires = sum[:], encrypted.Expires
-	case len(digest) != sha256.Size:
-		return nil, apierror.Invalid("digest",
-			"a digest is the SHA-256 of the encrypted variable's text: 64 hex digits")
+		id = encrypted.ID()
+	default:
+		if id, err = encryptedvar.ParseID(req.GetId()); err != nil {
+			return nil, apierror.Invalid("id", "%v", err)
+		}
 	}
+	expires := id.Expires()
 	_, err = s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
-		Subjects: []gate.Subject{
-			request.OnPipeline(policy.PipelineRevokeEncrypted, p, auditquery.EncryptedVariableID(digest)),
-		},
-		Object: "revocation of " + auditquery.EncryptedVariableID(digest) + " in pipeline " + p.String(),
+		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineRevokeEncrypted, p, "id:"+id.String())},
+		Object:   "revocation of " + id.String() + " in pipeline " + p.String(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if expires != 0 && expires*1000 <= a.Now {
+			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
+				return nil, request.PipelineNotFound(p)
+			}
+			if expires*1000 <= a.Now {
 				return nil, apierror.Newf(hizov1.ReasonExpired,
 					"the encrypted variable has expired at %s and opens no more: there is nothing to revoke",
 					request.FormatTime(expires*1000))
 			}
-			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
-				return nil, request.PipelineNotFound(p)
-			}
 			body := fsm.EncryptedVariableRevocation{
-				Vault: p.Vault, Pipeline: p.Name, Digest: digest, By: a.Caller.Name, Expires: expires * 1000,
+				Vault: p.Vault, Pipeline: p.Name, ID: id[:], By: a.Caller.Name, Expires: expires * 1000,
 			}
 			var err error
 			body.MAC, err = a.MAC(body)
@@ -200,5 +198,5 @@ func (s *Service) RevokeEncryptedVariable(
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.RevokeEncryptedVariableResponse{Digest: digest, ExpiresUnix: expires}, nil
+	return &hizov1.RevokeEncryptedVariableResponse{Id: id.String(), ExpiresUnix: expires}, nil
 }

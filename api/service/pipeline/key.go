@@ -151,8 +151,7 @@ func (s *Service) reencryptStored(a *gate.Attempt, p *fsm.Pipeline, key *fsm.Pip
 			}
 			return err
 		}
-		again, err := encryptedvar.New(pair.Public(), grant.EncryptionContext(a.View, p, v.Name),
-			o.Encrypted.Expires, o.Value)
+		again, err := o.Encrypted.Reencrypt(pair.Public(), grant.EncryptionContext(a.View, p, v.Name), o.Value)
 		o.Value.Wipe()
 		if err != nil {
 			return err

@@ -2,7 +2,6 @@ package secret
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"math"
 	"slices"
@@ -208,10 +207,9 @@ func (in *injection) addDeclared() error {
 }
 
 // encryptedSubject returns the permission to check for one encrypted variable. The audit record
-// identifies the value by its digest.
+// identifies the value by its ID and digest.
 func (in *injection) encryptedSubject(a *gate.Attempt, v encryptedVariable) gate.Subject {
-	digest := sha256.Sum256([]byte(v.text))
-	t := grant.OnOwnPipeline(a, in.Run, "variable "+v.variable+" "+auditquery.EncryptedVariableID(digest[:]))
+	t := grant.OnOwnPipeline(a, in.Run, auditquery.EncryptedVariableDetail(v.variable, v.text))
 	if in.Name == "" {
 		return t
 	}
@@ -260,11 +258,13 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 			return nil, gate.ForSubject(err, len(in.refs)+i)
 		}
 		in.values = append(in.values, o)
-		body.EncryptedVariables = append(body.EncryptedVariables, o.Digest)
+		body.EncryptedVariables = append(body.EncryptedVariables, o.ID())
 	}
-	return grant.ReleaseBody(a.Store, fsm.Delivery{
-		Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer(),
-	}), nil
+	d := fsm.Delivery{Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer()}
+	if d.Lifetime > 0 {
+		d.Requester = a.Requester()
+	}
+	return grant.ReleaseBody(a.Store, d), nil
 }
 
 // lifetime returns how long the caller will use the values, or 0 if that is unknown.
@@ -302,7 +302,7 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	out.Values = given
 	for i, o := range in.values {
 		v := &hizov1.InjectResponse_Variable{
-			Name: in.encrypted[i].variable, Source: auditquery.EncryptedVariableID(o.Digest),
+			Name: in.encrypted[i].variable, Source: fmt.Sprintf("sha256:%x", o.Encrypted.Digest()),
 			AuditSequence: res.AuditSequence(len(in.refs) + i),
 		}
 		if err := in.sealVariable(out, v, o.Value); err != nil {

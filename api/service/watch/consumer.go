@@ -68,6 +68,15 @@ func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 	return uses, subjects, nil
 }
 
+// explainConflict explains the error of a call that arrived after a later call of its consumer.
+func explainConflict(err error, id string) error {
+	if apierror.From(err).Reason != hizov1.ReasonConflict {
+		return err
+	}
+	return apierror.Conflict("consumer %s has already made a later call: give each process its own consumer id, "+
+		"and check this machine's clock", id)
+}
+
 // RegisterConsumer registers a consumer for the caller, or replaces the list of secret versions
 // that the consumer uses.
 func (s *Service) RegisterConsumer(
@@ -96,12 +105,15 @@ func (s *Service) RegisterConsumer(
 		Prepare: func(a *gate.Attempt) error {
 			return grant.SetConsumerSubjects(a, subjects)
 		}, Detail: "register " + req.GetId(),
-		Body: func(*gate.Attempt) (fsm.Body, error) {
-			return &fsm.ConsumerPut{ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses}, nil
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			return &fsm.ConsumerPut{
+				ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses, Sent: s.gate.RequestTime(ctx),
+				Requester: a.Requester(),
+			}, nil
 		},
 	})
 	if err != nil {
-		return nil, err
+		return nil, explainConflict(err, req.GetId())
 	}
 	s.notes.set(res.Caller.Name, req.GetId(), req.GetUses())
 	outdated := slices.ContainsFunc(uses, func(u fsm.Use) bool {
@@ -131,10 +143,12 @@ func (s *Service) AckConsumer(
 			return grant.SetConsumerSubjects(a, subjects)
 		}, Detail: "use " + req.GetId(),
 		Object: "consumer " + req.GetId() + ", or a secret version that it reports,",
-		Body:   func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses, Sent: s.gate.RequestTime(ctx)}, nil
+		},
 	})
 	if err != nil {
-		return nil, err
+		return nil, explainConflict(err, req.GetId())
 	}
 	s.notes.set(res.Caller.Name, req.GetId(), req.GetUses())
 	out := &hizov1.AckConsumerResponse{ExpiresUnixMs: res.Time}
@@ -151,6 +165,7 @@ func (s *Service) handleHeartbeat(
 	ctx context.Context, id string, noted []*hizov1.ConsumerUse,
 ) (*hizov1.AckConsumerResponse, error) {
 	var have []fsm.Consumer
+	var sameLogin bool
 	res, err := s.gate.Do(ctx, &gate.Call{
 		AuditDenialsOnly: true, Detail: "beat " + id,
 		Prepare: func(a *gate.Attempt) error {
@@ -158,6 +173,7 @@ func (s *Service) handleHeartbeat(
 			if have, ok = a.Store.Consumer(a.Caller.Name, id); !ok {
 				return apierror.NotFound("%s has no consumer %s: register it", a.Caller.Name, id)
 			}
+			sameLogin = a.Requester().SameLogin(have[0].Requester)
 			var subjects []gate.Subject
 			for _, u := range have {
 				t, err := request.OnSecret(policy.Consume, u.Vault, u.Path)
@@ -173,10 +189,23 @@ func (s *Service) handleHeartbeat(
 	if err != nil {
 		return nil, err
 	}
+	ttl := have[0].Expires - have[0].Seen
+	if !sameLogin {
+		// Register the consumer again, so that its access follows the login that it uses now.
+		req := &hizov1.RegisterConsumerRequest{Id: id, TtlSeconds: ttl / 1000}
+		for _, u := range have {
+			req.Uses = append(req.Uses, &hizov1.ConsumerUse{Vault: u.Vault, Path: u.Path, Version: u.Version})
+		}
+		again, err := s.RegisterConsumer(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		have[0].Seen, have[0].Expires = res.Now, again.GetExpiresUnixMs()
+	}
 	s.notes.set(res.Caller.Name, id, noted)
 	// To save Raft writes, queue a heartbeat only if the last committed heartbeat is at least a
 	// fifth of the TTL old.
-	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 {
+	if res.Now-have[0].Seen >= ttl/5 {
 		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
 	}
 	return &hizov1.AckConsumerResponse{ExpiresUnixMs: have[0].Expires}, nil
@@ -267,16 +296,17 @@ func (s *Service) LeaveConsumer(
 				return nil
 			}
 			// Let a user unregister their consumer even after they have lost access to the
-			// pipeline. Otherwise secret rotations would keep waiting for this consumer to switch
-			// versions.
+			// pipeline.
 			a.Subjects[0].Granted = a.Entitled
 			_, err := a.CallerRun()
 			return err
 		},
-		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerLeave{ID: req.GetId()}, nil },
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.ConsumerLeave{ID: req.GetId(), Sent: s.gate.RequestTime(ctx)}, nil
+		},
 	})
 	if err != nil {
-		return nil, err
+		return nil, explainConflict(err, req.GetId())
 	}
 	return &hizov1.LeaveConsumerResponse{}, nil
 }

@@ -69,12 +69,14 @@ func New(c Config) *Service {
 	}
 }
 
-// Run reads events for all watches and commits consumer heartbeats, until ctx is done.
+// Run reads events for all watches, commits consumer heartbeats and reviews the access of
+// consumers, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.hub.follow(ctx) })
 	wg.Go(func() { s.checkPeriodically(ctx) })
 	wg.Go(func() { s.recordHeartbeats(ctx) })
+	wg.Go(func() { s.reviewContinuously(ctx) })
 	wg.Wait()
 }
 

@@ -69,8 +69,8 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 	for _, line := range left {
 		s.Note("left to do: %s", cli.Printable(line))
 	}
-	if user, ok := strings.CutPrefix(principal, "user/"); ok {
-		s.Note("the grants that %s created still work: `hizo user disable %s` lists and revokes them", user, user)
+	if err := ShowRemainingGrants(s, cl, principal); err != nil {
+		return err
 	}
 	s.Note("`hizo audit what %s --valid` shows what is still valid", principal)
 	if err := Show(s, stopped, nil); err != nil || len(left) == 0 {

@@ -25,7 +25,7 @@ type encryptResult struct {
 	Pipeline    string `json:"pipeline"`
 	Variable    string `json:"variable"`
 	KeyID       string `json:"key_id"`
-	Digest      string `json:"digest"`
+	ID          string `json:"id"`
 	ExpiresUnix int64  `json:"expires_unix,string"`
 	Encrypted   string `json:"encrypted"`
 }
@@ -63,11 +63,9 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 		_, err = fmt.Fprintln(s.Stdout, encrypted.Text())
 		return err
 	}
-	digest := encrypted.Digest()
 	return s.ShowValue(encryptResult{
 		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(encrypted.KeyID[:]),
-		Digest:      hex.EncodeToString(digest[:]),
-		ExpiresUnix: expires, Encrypted: encrypted.Text(),
+		ID: encrypted.ID().String(), ExpiresUnix: expires, Encrypted: encrypted.Text(),
 	}, cli.Table{})
 }
 

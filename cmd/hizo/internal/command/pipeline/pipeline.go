@@ -3,7 +3,6 @@
 package pipeline
 
 import (
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -178,7 +178,7 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type revokeCmd struct {
 	pipelineOf
-	Encrypted string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
+	Encrypted string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its ID from the audit log. All re-encrypted copies are revoked too."`
 }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -192,11 +192,11 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 		req.Encrypted = string(cli.TrimNewline(text))
 	}
-	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetEncrypted(), "sha256:")); err == nil {
-		req.Encrypted, req.Digest = "", digest
+	if !encryptedvar.Is(req.GetEncrypted()) {
+		req.Encrypted, req.Id = "", strings.TrimPrefix(req.GetEncrypted(), "id:")
 	}
 	r, err := cl.Pipelines().RevokeEncryptedVariable(s.Ctx, req)
 	return s.ShowResult(r, err, cli.Table{
-		Rows: [][]string{{"revoked", hex.EncodeToString(r.GetDigest())}, {"of", c.Pipeline.String()}},
+		Rows: [][]string{{"revoked", r.GetId()}, {"of", c.Pipeline.String()}},
 	})
 }

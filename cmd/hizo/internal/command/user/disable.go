@@ -37,56 +37,14 @@ func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end), c.showRemaining(s, cl))
+	return errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end),
+		identities.ShowRemainingGrants(s, cl, i.GetPrincipal()))
 }
 
-// showRemaining lists the grants that the disabled user created and that are still valid. The list
-// is final, because a disabled user cannot create more.
-func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{User: c.Name})
-	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonUnauthenticated {
-		s.Note("your token is revoked: another SecurityEngineer can list the remaining grants with `hizo user disable %s`", c.Name)
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("%s is disabled: list what is left: %w", c.Name, err)
-	}
-	if len(l.GetGrants()) > 0 {
-		showGrants(s, l.GetGrants())
-		s.Note("these still work: revoke them with `hizo user disable %s --revoke NAME`", c.Name)
-	}
-	return c.showItemsToReview(s, cl)
-}
-
-// showItemsToReview lists the roles that the user granted and the rotations that the user
-// configured. The --revoke flag does not remove them, but they could be backdoors. For example, a
-// rotation could send secret values to the user's own server.
-func (c *disableCmd) showItemsToReview(s *cli.Session, cl *client.Client) error {
-	person := "user/" + c.Name
-	roles, errRoles := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
-	for _, b := range roles.GetBindings() {
-		if b.GetBy() == person && b.GetPrincipal() != person {
-			s.Note("check: %s gave the role %s to %s. Is that another user?", c.Name, b.GetRole(), b.GetPrincipal())
-		}
-	}
-	rotations, errRotations := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{})
-	for _, r := range rotations.GetRotations() {
-		if r.GetBy() == person {
-			s.Note("check: %s set the rotation of %s/%s. Is its target yours?", c.Name, r.GetVault(), r.GetPath())
-		}
-	}
-	return errors.Join(errRoles, errRotations)
-}
-
-func showGrants(s *cli.Session, grants []*hizov1.Grant) {
-	var list strings.Builder
-	grantTable(grants).Write(&list)
-	fmt.Fprint(s.Stderr, list.String())
-}
-
+// grants returns the grants of the user that --revoke accepts.
 func (c *disableCmd) grants(s *cli.Session, cl *client.Client) ([]*hizov1.Grant, error) {
-	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{User: c.Name})
-	return l.GetGrants(), err
+	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{Principal: c.Name})
+	return slices.DeleteFunc(l.GetGrants(), func(g *hizov1.Grant) bool { return !g.GetRevocable() }), err
 }
 
 // chooseGrants returns the names of the grants to revoke.
@@ -99,7 +57,7 @@ func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]str
 	case len(grants) == 0:
 		return nil, nil
 	}
-	showGrants(s, grants)
+	identities.ShowGrants(s, grants)
 	if !s.Interactive() {
 		return nil, fmt.Errorf("nothing was changed: %s created the grants above, and they still work when %s is disabled. Pass --revoke all, --revoke NAME, or --keep", c.Name, c.Name)
 	}
@@ -127,9 +85,11 @@ func resolveGrantNames(grants []*hizov1.Grant, names []string) ([]string, error)
 	}
 	var out []string
 	for _, n := range names {
-		at := slices.IndexFunc(grants, func(g *hizov1.Grant) bool { return g.GetName() == n || shortGrant(g) == n })
+		at := slices.IndexFunc(grants, func(g *hizov1.Grant) bool {
+			return g.GetName() == n || identities.ShortGrant(g) == n
+		})
 		if at < 0 {
-			return nil, fmt.Errorf("nothing was changed: %q is not a grant that this user created", n)
+			return nil, fmt.Errorf("nothing was changed: %q is not a grant of this user that --revoke accepts", n)
 		}
 		out = append(out, grants[at].GetName())
 	}
@@ -166,24 +126,4 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 			return errors.Join(failed...)
 		}
 	}
-}
-
-// shortGrant returns a grant's name for display. If the name contains a credential's hash, the hash
-// is shortened.
-func shortGrant(g *hizov1.Grant) string {
-	const digits = 12
-	kind, hash, _ := strings.Cut(g.GetName(), "/")
-	switch kind {
-	case "secret-id", "certificate", "join-token":
-		return kind + "/" + hash[:min(digits, len(hash))]
-	}
-	return g.GetName()
-}
-
-func grantTable(grants []*hizov1.Grant) cli.Table {
-	t := cli.Table{Head: []string{"NAME", "ALLOWS", "LAST USED", "EXPIRES"}}
-	for _, g := range grants {
-		t.Add(shortGrant(g), g.GetAllows(), cli.FormatTime(g.GetUsedUnix()), cli.FormatTime(g.GetExpiresUnix()))
-	}
-	return t
 }

@@ -74,7 +74,10 @@ type disableCmd struct {
 
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: c.Name})
-	return identities.Show(s, resp, err)
+	if err := identities.Show(s, resp, err); err != nil {
+		return err
+	}
+	return identities.ShowRemainingGrants(s, cl, resp.GetPrincipal())
 }
 
 type enableCmd struct {

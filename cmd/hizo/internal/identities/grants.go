@@ -1,0 +1,53 @@
+package identities
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// ShowRemainingGrants lists what a disabled user or workload has created or changed, and what still
+// grants access or sends data away. The list is final, because the principal can't add to it.
+func ShowRemainingGrants(s *cli.Session, cl *client.Client, principal string) error {
+	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{Principal: principal})
+	if client.IsReason(err, hizov1.ReasonUnauthenticated) {
+		s.Note("your token is revoked: another SecurityEngineer can list the remaining grants with `hizo %s`",
+			strings.Replace(principal, "/", " disable ", 1))
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("%s is disabled: list what is left: %w", principal, err)
+	}
+	if len(l.GetGrants()) > 0 {
+		ShowGrants(s, l.GetGrants())
+		s.Note("%s created or changed these, and they still work: review each with its command", principal)
+	}
+	return nil
+}
+
+// ShowGrants prints a table of grants to standard error.
+func ShowGrants(s *cli.Session, grants []*hizov1.Grant) {
+	t := cli.Table{Head: []string{"NAME", "ALLOWS", "LAST USED", "EXPIRES", "COMMAND"}}
+	for _, g := range grants {
+		t.Add(ShortGrant(g), g.GetAllows(), cli.FormatTime(g.GetUsedUnix()), cli.FormatTime(g.GetExpiresUnix()),
+			strings.Replace(g.GetCommand(), g.GetName(), ShortGrant(g), 1))
+	}
+	var list strings.Builder
+	t.Write(&list)
+	fmt.Fprint(s.Stderr, list.String())
+}
+
+// ShortGrant returns a grant's name for display. If the name contains a credential's hash, the hash
+// is shortened.
+func ShortGrant(g *hizov1.Grant) string {
+	const digits = 12
+	kind, hash, _ := strings.Cut(g.GetName(), "/")
+	switch kind {
+	case "secret-id", "certificate", "join-token":
+		return kind + "/" + hash[:min(digits, len(hash))]
+	}
+	return g.GetName()
+}

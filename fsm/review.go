@@ -1,0 +1,174 @@
+package fsm
+
+import (
+	"iter"
+	"slices"
+	"strings"
+)
+
+// Consumers, and recipients with an expiry, make a rotation wait. They may do so only while their
+// principal has access to the secret. Apply can't evaluate policies, so each of them stores the
+// context of the request that created it. The leader authorizes these requests again whenever the
+// state changes, and commits the differences in an AccessReview.
+
+// Requester holds what is needed to authorize a request again later.
+type Requester struct {
+	// Login is the request's token, without the fields that identify it or change with a renewal.
+	Login       Token
+	Revocations uint64 // the principal's token revocation count at the time of the request
+	Pipeline    string // VAULT/NAME that the request named, or empty
+	Addr        string // client's IP address, or empty if unknown
+}
+
+// NewRequester returns the Requester for a request with a valid token.
+func (s *Store) NewRequester(t Token, pipeline, addr string) *Requester {
+	t.Hash, t.MAC, t.Expires, t.Changed = nil, nil, 0, 0
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return &Requester{Login: t, Revocations: revocationsOf(s, t.Principal).Tokens, Pipeline: pipeline, Addr: addr}
+}
+
+// SameLogin reports whether two requests were made with the same login and for the same pipeline.
+// It returns false if other is nil.
+func (r *Requester) SameLogin(other *Requester) bool {
+	return other != nil && r.Pipeline == other.Pipeline && r.Revocations == other.Revocations &&
+		slices.Equal(r.Login.MACBody(), other.Login.MACBody())
+}
+
+// LoginRevoked reports whether all of the principal's tokens were revoked since the request, or the
+// issuer, binding, account or credential of its login. A logout or an expiry is no revocation,
+// because the process may go on with another login.
+func (s *Store) LoginRevoked(r *Requester) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	t := &r.Login
+	if revocationsOf(s, t.Principal).Tokens != r.Revocations || !bindingValid(s, t) || !ssoValid(s, t) {
+		return true
+	}
+	// After MaxExpires, a missing credential may simply have expired.
+	return s.time < t.MaxExpires && (!certificateValid(s, t) || !secretIDValid(s, t))
+}
+
+// AccessReview records which consumers and recipients have lost or regained access. Each list has
+// at most MaxReviews elements. Elements that refer to an outdated registration or read are skipped.
+type AccessReview struct {
+	Consumers []ConsumerReview
+	Holds     []Hold // the expiries to cancel
+}
+
+// MaxReviews is the maximum length of each list in an AccessReview. It keeps the command below
+// MaxRecord.
+const MaxReviews = 256
+
+// ConsumerReview is the access of one consumer to its secrets.
+type ConsumerReview struct {
+	ConsumerName
+	Registered uint64 // Raft index of the registration that was reviewed
+	Revoked    bool   // the consumer's login was revoked, so the consumer is deleted
+	// Denied has one element for each secret of the consumer. If an element is true, the consumer
+	// is omitted from that secret's consumers until a later review or registration.
+	Denied []bool
+}
+
+// Hold identifies a Recipient that has declared an expiry.
+type Hold struct {
+	Vault, Path, Principal string
+	Last                   int64 // Recipient.Last
+}
+
+// Registration is a consumer with the result of its last review.
+type Registration struct {
+	ConsumerReview
+	Uses      []Use
+	Requester *Requester
+}
+
+// Registrations yields all consumers that have a Requester, sorted by principal.
+func (s *Store) Registrations() iter.Seq[Registration] {
+	return func(yield func(Registration) bool) {
+		for _, c := range listAfter[consumer](s, prefixConsumer, "") {
+			review := ConsumerReview{
+				ConsumerName: ConsumerName{c.Principal, c.ID}, Registered: c.Registered, Denied: c.Denied,
+			}
+			if c.Requester != nil && !yield(Registration{review, c.Uses, c.Requester}) {
+				return
+			}
+		}
+	}
+}
+
+// Holds yields the recipients whose declared expiry can still delay a rotation.
+func (s *Store) Holds() iter.Seq2[Hold, *Requester] {
+	return func(yield func(Hold, *Requester) bool) {
+		now := s.Time()
+		for secret, r := range listAfter[Recipients](s, prefixRecipients, "") {
+			vault, path, _ := strings.Cut(secret, "/")
+			for _, e := range slices.Concat(r.Old.Entries, r.Current.Entries) {
+				if e.Requester != nil && e.Until+millis(LifetimeMargin) > now &&
+					!yield(Hold{vault, path, e.Principal, e.Last}, e.Requester) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (b *AccessReview) apply(t *tx) outcome {
+	if len(b.Consumers) > MaxReviews || len(b.Holds) > MaxReviews {
+		return reject(CodeLimit)
+	}
+	for i := range b.Consumers {
+		t.reviewConsumer(&b.Consumers[i])
+	}
+	for _, h := range b.Holds {
+		t.cancelHold(h)
+	}
+	return done()
+}
+
+// reviewConsumer applies one review. A consumer that loses access becomes a recipient, because its
+// process may still use the value.
+func (t *tx) reviewConsumer(r *ConsumerReview) {
+	have := find[consumer](t, ObjConsumer(r.Principal, r.ID))
+	if have == nil || have.Registered != r.Registered || len(r.Denied) != len(have.Uses) {
+		return
+	}
+	for i := range have.Uses {
+		switch u, denied := &have.Uses[i], r.Revoked || r.Denied[i]; {
+		case denied && !have.Denied[i]:
+			t.del(objUsing(u, have))
+			if u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
+				list := t.recipients(u.Vault, u.Path)
+				list.add(have.Principal, u.Version, u.Since, 0)
+				t.put(objRecipients(u.Vault, u.Path), list)
+			}
+		case !denied && have.Denied[i]:
+			t.put(objUsing(u, have), &marker{})
+		}
+	}
+	if r.Revoked {
+		t.dropConsumer(have)
+		return
+	}
+	next := *have
+	next.Denied, next.Changed = r.Denied, t.index
+	t.put(next.name(), &next)
+}
+
+// cancelHold turns a recipient with an expiry into one without, which rotations do not wait for.
+func (t *tx) cancelHold(h Hold) {
+	r := t.recipients(h.Vault, h.Path)
+	for _, l := range []*RecipientList{&r.Old, &r.Current} {
+		i := slices.IndexFunc(l.Entries, func(e Recipient) bool {
+			return e.Principal == h.Principal && e.Last == h.Last && e.Until != 0
+		})
+		if i < 0 {
+			continue
+		}
+		e := l.Entries[i]
+		l.Entries = slices.Delete(slices.Clone(l.Entries), i, i+1)
+		r.add(e.Principal, e.Version, e.Last, 0)
+		t.put(objRecipients(h.Vault, h.Path), new(*r))
+		t.touchMark(ObjRotations) // wakes a rotation that sleeps until the expiry
+	}
+}
