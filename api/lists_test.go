@@ -54,7 +54,8 @@ var fullLists = map[string]struct {
 	"federation": {(*filler).federation, []fullList{
 		{"IssuerService.ListIssuers", "issuers", "{}", fsm.MaxIssuers},
 		{"IssuerService.ListBindings", "bindings", "{}", fsm.MaxClaimBindings},
-		{"IdentityService.ListGrants", "grants", `{"principal": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings},
+		// alice has also created the workload of the bindings
+		{"IdentityService.ListGrants", "grants", `{"principal": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings + 1},
 	}},
 	"accounts": {(*filler).accounts, []fullList{{"SSOService.ListAccounts", "accounts", "{}", 1100}}},
 	"vaults": {(*filler).vaults, []fullList{
