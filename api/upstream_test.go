@@ -343,7 +343,7 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 		must(0, change(b))
 		select {
 		case err := <-told:
-			if upstreams.Withdrawn(err) == strings.HasPrefix(n, "new-") || err != nil && !upstreams.Withdrawn(err) {
+			if client.IsDenial(err) == strings.HasPrefix(n, "new-") || err != nil && !client.IsDenial(err) {
 				b.t.Errorf("%s: %v", n, err)
 			}
 		case <-time.After(testenv.TimeLimit(time.Second)):
@@ -371,7 +371,7 @@ func TestUpstreamsNeedAMajority(t *testing.T) {
 		func(ctx context.Context) error { return errorOf(b.Fetch(ctx)) },
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-		if err := call(ctx); err == nil || upstreams.Withdrawn(err) {
+		if err := call(ctx); err == nil || client.IsDenial(err) {
 			t.Errorf("got %v", err)
 		}
 		cancel()

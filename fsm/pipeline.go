@@ -328,6 +328,7 @@ func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 	if r.Expires != 0 {
 		t.setExpiry(r.Expires, name)
 	}
+	t.emit(Event{Kind: EventPipelineChanged, Vault: b.Vault, Path: b.Pipeline})
 	return done()
 }
 

@@ -40,6 +40,8 @@ type Config struct {
 	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
+	// DiscardToken, if set, makes Token try to get a new token. See Client.DiscardToken.
+	DiscardToken func()
 	// Pipeline names the job definition (VAULT/NAME) that the caller runs. Users must set it to
 	// receive a job's secrets, obtain leases, or register as a consumer of a secret. Workloads can
 	// leave it empty.

@@ -40,7 +40,7 @@ type watchQuery struct {
 func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 	req := into.(*hizov1.WatchRequest)
 	wrong := apierror.Newf(hizov1.ReasonInvalid,
-		"the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING or pipeline=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
+		"the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING, pipeline=true or injectable=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
 	query, err := url.ParseQuery(q.r.URL.RawQuery)
 	if err != nil {
 		return wrong
@@ -59,6 +59,8 @@ func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 				return wrong
 			case key == "pipeline" && value == "true":
 				req.Pipeline = true
+			case key == "injectable" && value == "true":
+				req.Injectable = true
 			case key == "wait" && q.wait > 0:
 				if q.wait, err = strconv.Atoi(value); err != nil || q.wait < 1 || q.wait > maxPollWait {
 					return wrong

@@ -208,13 +208,20 @@ func wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// Wipe overwrites the credentials. The leases can still be renewed and revoked.
+func (s *Set) Wipe() {
+	for _, h := range s.held {
+		h.username.Wipe()
+		h.password.Wipe()
+	}
+}
+
 // Close wipes the credentials and revokes the leases. Call it after Keep has returned. It ignores
 // leases that no longer exist, and returns the joined errors of the other revocations.
 func (s *Set) Close(ctx context.Context) error {
+	s.Wipe()
 	var errs []error
 	for role, h := range s.held {
-		h.username.Wipe()
-		h.password.Wipe()
 		_, err := s.service.Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: h.lease.GetId()})
 		if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonNotFound {
 			continue // the lease has already expired or been revoked

@@ -10,7 +10,6 @@ package upstreams
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -91,7 +90,7 @@ func (r *Release) Wipe() {
 // HPKE key (RFC 9180). Each call adds an audit record. The caller wipes the result.
 //
 // It returns the errors of client.Client.Invoke, or hybrid.ErrOpen if the response does not
-// decrypt. Use Withdrawn to tell whether an error means that access was revoked.
+// decrypt. Use client.IsDenial to tell whether an error means that access was revoked.
 func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
@@ -123,7 +122,7 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 
 // Await long-polls the cluster until the upstream's state differs from `have`, or for at most two
 // seconds. It returns the current state. A nil error confirms that the broker still has access.
-// Errors are those of client.Client.Invoke; use Withdrawn to check whether access was revoked.
+// Errors are those of client.Client.Invoke; client.IsDenial tells whether access was revoked.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{
@@ -131,15 +130,6 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 		},
 	})
 	return State{now.GetRevision(), now.GetVersion()}, err
-}
-
-// Withdrawn reports whether err means that the broker has lost access to the upstream. That happens
-// if its permission or token is no longer valid, or if the upstream or its credential was deleted.
-func Withdrawn(err error) bool {
-	return slices.ContainsFunc([]string{
-		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted,
-		hizov1.ReasonDestroyed,
-	}, func(reason string) bool { return client.IsReason(err, reason) })
 }
 
 // Connection counts a connection that the broker is about to open. If r.RecordEach is set,

@@ -204,6 +204,8 @@ type watch struct {
 	sentSet []fsm.Read // copy of readSet, taken when sendPosition last ran
 	wokenAt time.Time  // when a change to an object in readSet last woke the stream
 	own     string     // the caller's pipeline (VAULT/NAME) at the last permission check
+	// log index up to which a watch of the pipeline has reported changes of the policies
+	policiesAt uint64
 }
 
 // Watch streams events until the caller loses the permission to see them.
@@ -233,12 +235,9 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 		}
 		open.Self, open.Detail = policy.Watch, "pipeline"
 		open.Prepare = func(a *gate.Attempt) error {
-			_, err := a.CallerRun()
+			// A user must be allowed to run the pipeline. A workload may always open this watch.
+			err := new(grant.Injectable).Prepare(a)
 			own = a.PipelineName()
-			a.Entitled = own != ""
-			// Only users need a separate permission: they must be allowed to run the pipeline. A
-			// workload may always watch its own pipeline.
-			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser
 			return err
 		}
 	}
@@ -266,14 +265,14 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	// A watch of all secrets that the caller may inject cannot resume from a cursor, because that
 	// set of secrets may have changed.
 	if cursor == "" || k.injectable {
-		k.at = k.result.Store.EventsEnd()
+		k.at, k.policiesAt = k.result.Store.EventsEnd(), k.result.Store.Index(fsm.ObjPolicies)
 		return k.sendPosition(ctx, cursor != "")
 	}
 	at, err := parseCursor(k.result.Cluster.ID, cursor)
 	if err != nil {
 		return err
 	}
-	k.at = at
+	k.at, k.policiesAt = at, at.Index
 	if at.History != k.result.Store.EventsEnd().History {
 		return nil // the event history was replaced (as by a restore), so run will resync the client
 	}
@@ -319,6 +318,13 @@ func (k *watch) run(ctx context.Context) error {
 		}
 		if len(matched) > 0 || k.alarm.beatDue(time.Now(), count) {
 			if err := k.send(&hizov1.WatchResponse{Events: matched}); err != nil {
+				return err
+			}
+		}
+		// Policies also decide which of its values a run of the pipeline gets.
+		if changed := k.result.Store.Index(fsm.ObjPolicies); k.pipeline && changed > k.policiesAt {
+			k.policiesAt = changed
+			if err := k.sendPosition(ctx, true); err != nil {
 				return err
 			}
 		}

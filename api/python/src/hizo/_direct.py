@@ -9,7 +9,6 @@ import socket
 import sys
 from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any
-from urllib.parse import urlencode
 
 from . import _composition
 from ._cluster import Cluster
@@ -141,15 +140,15 @@ class _Consumer:
         return self._fetch()
 
     def changes(self) -> Generator[int, None, None]:
-        self._stream = self._cluster.stream(f"/watch/events?{urlencode({'secret': self._secret})}", _WATCH_SILENCE)
+        # Unlike a watch of one secret, this one sends a position whenever the permissions may have changed.
+        self._stream = self._cluster.stream("/watch/events?injectable=true", _WATCH_SILENCE)
         with contextlib.closing(self._stream) as stream:
             if self._closed:
                 return
             for line in stream.lines():
                 message = json.loads(line[5:]) if line.startswith(b"data:") else {}
-                for secret in (message.get("position") or {}).get("secrets", ()):
-                    yield secret["version"]
-                if any(event["kind"] not in ("rotation", "retired") for event in message.get("events", ())):
+                ours = [event for event in message.get("events", ()) if f"{event['vault']}/{event['path']}" == self._secret]
+                if message.get("position") is not None or any(event["kind"] not in ("rotation", "retired") for event in ours):
                     yield 0
 
     def report(self, version: int, note: str) -> None:

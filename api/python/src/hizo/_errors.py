@@ -67,3 +67,16 @@ def from_reason(reason: str, message: str) -> Error:
     """Returns the error for a reason of api/hizov1/meta.go."""
     kind, next_step = _REASONS.get(reason, (Error, "show this message to the cluster's operators"))
     return kind(reason, message, next_step)
+
+
+# The same list as client.IsOutage in api/client/denial.go. A server that lacks a method says nothing about access either.
+_OUTAGES = frozenset(
+    """UNREACHABLE TIMEOUT NOT_LEADER SEALED NOT_INITIALIZED BEHIND SHUTDOWN CANCELED UNKNOWN_OUTCOME RESPONSE_LOST SUPERSEDED
+    CONFLICT REQUEST_REUSED REQUEST_EXPIRED RATE_LIMITED OVERLOADED LIMIT KEY_EXHAUSTED LEVEL CLOCK_SKEW DISK_FULL TARGET BACKUP
+    LEADERSHIP_TRANSFER INTERNAL UNSUPPORTED""".split()  # noqa: SIM905
+)
+
+
+def is_denial(error: Error) -> bool:
+    """Returns whether the process must give up the value that it asked for. Only an outage keeps a value in use."""
+    return error.reason not in _OUTAGES

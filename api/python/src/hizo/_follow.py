@@ -60,8 +60,9 @@ class Follower:
     def current(self) -> Fields:
         """Returns the current version from memory, even during an outage.
 
-        Raises Denied or NotFound once the process has learned that the grant or the secret is gone,
-        and Invalid if the follower or its client is closed.
+        Raises Denied or NotFound once the process has learned that the login, the grant or the
+        secret is gone, and until access is restored. Raises Invalid if the follower or its client
+        is closed.
         """
         return self._tracker().current()
 
@@ -99,7 +100,10 @@ class Follower:
         may be skipped. The old version stays in use until function returns. If it raises, it is
         called again every second.
         """
-        callback = self._tracker().listen(self._callbacks, function)
+        return self._listen(function, denials=False)
+
+    def _listen(self, function: Callable[[Fields], object], denials: bool) -> Callable[[], None]:
+        callback = self._tracker().listen(self._callbacks, function, denials)
         _listening.add(self)
 
         def cancel() -> None:

@@ -37,7 +37,7 @@ class Hold:
 
     @property
     def outdated(self) -> bool:
-        """Whether the current version differs from the held one. It sends no request."""
+        """Whether the held version was replaced, or access to it is denied. It sends no request."""
         return self._tracker.outdated(self.version)
 
     def release(self) -> None:
@@ -55,9 +55,14 @@ class Hold:
 
 
 class Callback:
-    """A function of on_change(), and the last version that it has accepted."""
+    """A function of on_change(), and the last version that it has accepted.
 
-    def __init__(self, function: Callable[[Fields], object], version: int) -> None:
+    If denials is true, the function is also called once after each denial, with no fields.
+    """
+
+    def __init__(self, function: Callable[[Fields], object], version: int, denials: bool) -> None:
         self.function = function
         self.version = version
+        self.denials = denials
+        self.denied = False  # whether the function was called for the current denial
         self.label = f"callback {getattr(function, '__qualname__', type(function).__name__)}"

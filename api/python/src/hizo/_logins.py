@@ -124,14 +124,14 @@ class Logins:
         return await self.connect_async(connect, retry=False)
 
     def drain_with(self, sweep: Callable[[], object]) -> None:
-        """Calls sweep after each change, and again until no outdated connection is open.
+        """Calls sweep after each change or denial, and again until no outdated connection is open.
 
         sweep is a method that closes idle outdated connections. Its object may become garbage. An async method runs in the event
         loop of the connections.
         """
         self._sweep = weakref.WeakMethod(sweep)
         start = weakref.WeakMethod(self._start_draining)
-        cancel = self._follower.on_change(lambda _: method() if (method := start()) else None)
+        cancel = self._follower._listen(lambda _: method() if (method := start()) else None, denials=True)
         weakref.finalize(self, cancel)
 
     def _is_rejection(self, error: BaseException) -> bool:

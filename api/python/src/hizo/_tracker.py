@@ -18,7 +18,7 @@ import time
 import weakref
 from collections.abc import Callable
 
-from ._errors import Error, Invalid, NotFound
+from ._errors import Error, Invalid, is_denial
 from ._hold import Callback, Hold
 from ._http import pauses
 from ._secret import Fields
@@ -84,9 +84,10 @@ class Tracker:
     def current(self) -> Fields:
         if self._stopped.is_set() and not self._exiting:  # other exit handlers may still save their work
             raise Invalid("CLOSED", f"the client that followed {self._name} is closed", "call follow() again")
-        if rejection := self._rejection:
-            raise type(rejection)(*rejection.args)
-        return self._fields
+        with self._lock:
+            if rejection := self._rejection:
+                raise type(rejection)(*rejection.args)
+            return self._fields
 
     def hold(self, follower: object, label: str) -> Hold:
         with self._lock:
@@ -100,7 +101,7 @@ class Tracker:
             self._wakes.put(None)
 
     def outdated(self, version: int) -> bool:
-        return version != self._fields.version
+        return version != self._fields.version or self._rejection is not None
 
     def refresh(self) -> Fields:
         asked = time.monotonic()
@@ -132,9 +133,12 @@ class Tracker:
         self._wakes.put(None)
 
     def _remember(self, error: Exception) -> None:
-        """A denial or a missing secret invalidates the value. An outage or an expired token does not."""
-        if isinstance(error, Error) and (isinstance(error, NotFound) or error.reason == "PERMISSION_DENIED"):
-            self._rejection = type(error)(*error.args)  # a traceback would keep the caller's holds alive
+        """Drops the value after a denial, and keeps only its version number."""
+        if isinstance(error, Error) and is_denial(error):
+            with self._lock:
+                self._rejection = type(error)(*error.args)  # a traceback would keep the caller's holds alive
+                self._fields = Fields(self._name, self._fields.version, {})
+            self._wakes.put(None)
 
     def _watch(self) -> None:
         pause = pauses(_LONGEST_PAUSE)
@@ -197,18 +201,21 @@ class Tracker:
     def _callbacks(self) -> list[Callback]:
         return [callback for callbacks in self._followers.copy().values() for callback in callbacks.copy()]
 
-    def listen(self, callbacks: list[Callback], function: Callable[[Fields], object]) -> Callback:
+    def listen(self, callbacks: list[Callback], function: Callable[[Fields], object], denials: bool) -> Callback:
         with self._lock:
-            callbacks.append(callback := Callback(function, self._fields.version))
+            callbacks.append(callback := Callback(function, self._fields.version, denials))
         return callback
 
     def run_callbacks(self) -> None:
         with self._calling:
             for callback in self._callbacks():
-                if callback.version != (fields := self._fields).version:
+                with self._lock:
+                    fields, denied = self._fields, self._rejection is not None
+                callback.denied &= denied
+                if (callback.denials and not callback.denied) if denied else callback.version != fields.version:
                     try:
                         callback.function(fields)
-                        callback.version = fields.version
+                        callback.version, callback.denied = callback.version if denied else fields.version, denied
                     except BaseException as error:  # sys.exit() would end only this thread, and with it all reports
                         self._warn(f"the {callback.label} has failed", error)
 

@@ -95,9 +95,14 @@ class Workload(Cluster):
         except Denied as error:
             if error.reason != "UNAUTHENTICATED":
                 raise
-        with self._only_login(timeout):  # the token was revoked, or has expired by the cluster's clock
-            if self._token() is token:
-                self._log_in(timeout)
+            rejection = Denied(*error.args)
+        timeout = timeout or self._timeout
+        try:
+            with self._only_login(timeout):  # the token was revoked, or has expired by the cluster's clock
+                if self._token() is token:
+                    self._log_in(timeout)
+        except Unavailable as outage:  # such as the rate limit of failed logins, which must not hide the rejection
+            raise rejection from outage
         return send()
 
     @contextlib.contextmanager

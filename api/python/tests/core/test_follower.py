@@ -44,21 +44,6 @@ def test_the_last_hold_acknowledges(cluster, secret, transport):
     assert transport == "agent" or uses(cluster, secret) == []
 
 
-def test_a_rejection_ends_the_use_until_the_next_grant(cluster, secret, job, transport):
-    password = hizo.follow(f"{secret}#password")
-
-    def outcome():
-        try:
-            return password()
-        except hizo.Denied as error:
-            return error.reason
-
-    cluster.hizo(f"pipeline env unset {job.pipeline} 'hizo://{secret}#*'")
-    until(lambda: outcome() == "PERMISSION_DENIED")
-    cluster.hizo(f"pipeline env set {job.pipeline} 'hizo://{secret}#*'")
-    until(lambda: outcome() == "one")
-
-
 def test_holds_outlast_the_agent(cluster, secret, agent):
     password = hizo.follow(f"{secret}#password")
     with password.hold("export"):

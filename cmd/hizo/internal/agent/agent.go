@@ -11,6 +11,8 @@
 //   - While the cluster is unreachable, the agent keeps using the last fetched values. The socket
 //     and the cache serve them only up to the pipeline's time limit for offline use.
 //   - Secrets that are fetched on demand are served only while the cluster is reachable.
+//   - If the cluster denies the values, the agent stops serving them and removes its files and its
+//     cache. It resumes when the cluster grants them again. A running command keeps what it has.
 package agent
 
 import (
@@ -41,10 +43,9 @@ type Agent struct {
 	source  values.Source
 	cluster *client.Client
 	// ID under which the agent registers with the cluster as a consumer of secrets
-	id            string
-	isUnavailable func(error) bool // reports whether an error means that the cluster is unavailable
-	log           *slog.Logger
-	cache         *cache // nil if nothing is cached on disk
+	id    string
+	log   *slog.Logger
+	cache *cache // nil if nothing is cached on disk
 
 	files   []*file
 	socket  *socket
@@ -66,14 +67,13 @@ type Agent struct {
 
 // Options holds the configuration and the dependencies of an Agent.
 type Options struct {
-	Config        *Config
-	Source        values.Source
-	Cluster       *client.Client // used for the Vault-compatible API and for secrets fetched on demand
-	Broker        *broker.Broker // credential proxy for the listeners in Config.Connect
-	ID            string         // ID under which Source registers with the cluster as a consumer of secrets
-	IsUnavailable func(error) bool
-	CA            []byte // the cluster's CA certificate; a cache written for another CA cannot be read
-	Log           *slog.Logger
+	Config  *Config
+	Source  values.Source
+	Cluster *client.Client // used for the Vault-compatible API and for secrets fetched on demand
+	Broker  *broker.Broker // credential proxy for the listeners in Config.Connect
+	ID      string         // ID under which Source registers with the cluster as a consumer of secrets
+	CA      []byte         // the cluster's CA certificate; a cache written for another CA cannot be read
+	Log     *slog.Logger
 	// Environ is the environment that commands inherit. If Environ is nil, commands get the agent's
 	// own environment with the credentials removed.
 	Environ []string
@@ -86,7 +86,7 @@ func New(opts Options) (*Agent, error) {
 	}
 	a := &Agent{
 		environ: opts.Environ, cluster: opts.Cluster, id: opts.ID,
-		cfg: opts.Config, source: opts.Source, isUnavailable: opts.IsUnavailable, log: opts.Log,
+		cfg: opts.Config, source: opts.Source, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
 	a.source = &listeningSource{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
@@ -145,15 +145,13 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	ended := make(chan result, 1)
 	if a.cfg.Command != nil {
 		a.updates = make(chan *values.Set, 1)
-		first := a.cfg.Command.usedValues(set)
-		a.recordUse("command", first.Versions())
-		go func() { ended <- a.runCommand(ctx, first) }()
+		// Pass the first values like the later ones, so that no variable keeps them in memory.
+		first := make(chan *values.Set, 1)
+		first <- a.cfg.Command.usedValues(set)
+		a.recordUse("command", a.cfg.Command.usedValues(set).Versions())
+		go func() { ended <- a.runCommand(ctx, <-first) }()
 	}
-	source := a.source
-	if set.Offline > 0 {
-		source = &refreshingSource{Source: source, every: set.Offline / 2}
-	}
-	news := values.Follow(ctx, source, cached, a.note)
+	news := values.Follow(ctx, a.source, cached, a.note)
 	for {
 		select {
 		case <-ctx.Done():
@@ -235,7 +233,15 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 			a.updateCache(set)
 			return set, time.Time{}, nil
 		}
-		if ctx.Err() != nil || !a.isUnavailable(err) {
+		if values.IsDenial(err) { // remove what an earlier run has left on disk
+			denied := &values.Set{Denied: err}
+			a.updateCache(denied)
+			for _, f := range a.files {
+				_, failed := f.update(ctx, denied)
+				err = errors.Join(err, failed)
+			}
+		}
+		if ctx.Err() != nil || !client.IsOutage(err) {
 			return nil, time.Time{}, err
 		}
 		if a.cache != nil {
@@ -255,12 +261,12 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 	}
 }
 
-// updateCache writes new values to the cache.
+// updateCache writes new values to the cache, or removes the cache after a denial.
 func (a *Agent) updateCache(set *values.Set) {
 	if a.cache == nil {
 		return
 	}
-	if set.Offline == 0 {
+	if set.Offline == 0 && set.Denied == nil {
 		a.log.Warn("nothing is cached: the pipeline does not allow it (hizo pipeline set --offline)")
 	}
 	if err := a.cache.store(set); err != nil {
@@ -271,6 +277,12 @@ func (a *Agent) updateCache(set *values.Set) {
 // update delivers new values to the files and the socket. The `until` argument is the expiry time
 // of cached values, or zero for freshly fetched values.
 func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) error {
+	if a.socket != nil { // first, because the reload of a file can take long
+		if until.IsZero() && set.Offline > 0 {
+			until = time.Now().Add(set.Offline)
+		}
+		a.socket.update(set, until)
+	}
 	var errs []error
 	for _, f := range a.files {
 		changed, err := f.update(ctx, set)
@@ -288,10 +300,6 @@ func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) er
 		a.recordUse("file "+f.Path, f.inUse.Versions())
 	}
 	if a.socket != nil {
-		if until.IsZero() && set.Offline > 0 {
-			until = time.Now().Add(set.Offline)
-		}
-		a.socket.update(set, until)
 		a.recordUse("socket", a.socketValues(set).Versions())
 	}
 	return errors.Join(errs...)
@@ -369,21 +377,4 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 		Note:  a.note, Output: os.Stderr,
 	})
 	return result{status.ExitCode(), err}
-}
-
-// refreshingSource wraps a source and refetches the values periodically, even if nothing has
-// changed. Each fetch extends the lifetime of the disk cache, which would otherwise expire.
-type refreshingSource struct {
-	values.Source
-	every time.Duration
-}
-
-func (r *refreshingSource) Await(ctx context.Context) error {
-	limit, cancel := context.WithTimeout(ctx, r.every)
-	defer cancel()
-	err := r.Source.Await(limit)
-	if err != nil && limit.Err() != nil && ctx.Err() == nil {
-		return nil
-	}
-	return err
 }

@@ -12,14 +12,18 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+	"weak"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/crypto/testenv"
@@ -49,7 +53,9 @@ func command() int {
 	return 0
 }
 
-var errAway = errors.New("away")
+var errAway = &client.Error{Reason: client.ReasonUnreachable, Message: "away"}
+
+var errDenied = &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "permission denied"}
 
 // source is a fake values.Source that returns the values that the test supplies.
 type source struct {
@@ -163,9 +169,7 @@ type running struct {
 func run(t *testing.T, cfg *Config, src values.Source) *running {
 	t.Helper()
 	a, err := New(Options{
-		Config: cfg, Source: src, IsUnavailable: func(err error) bool {
-			return errors.Is(err, errAway)
-		}, CA: []byte("ca"),
+		Config: cfg, Source: src, CA: []byte("ca"),
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	if err != nil {
@@ -381,10 +385,35 @@ func TestDenialIsNotUnavailability(t *testing.T) {
 	await(t, "the file", holds(filepath.Join(dir, "pw"), "hunter2"))
 	r.stop()
 	<-r.code
-	r = run(t, configure(t, dir, cached), newSource(nil, errors.New("permission denied")))
+	r = run(t, configure(t, dir, cached), newSource(nil, errDenied))
 	if <-r.code; r.err == nil || !strings.Contains(r.err.Error(), "permission denied") {
 		t.Errorf("got %v", r.err)
 	}
+	for _, file := range []string{"state/cache", "pw"} {
+		if _, err := os.Stat(filepath.Join(dir, file)); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("%s of the earlier run is still there: %v", file, err)
+		}
+	}
+}
+
+// After a denial, the agent holds no reference to the values that it gave to a file, the socket,
+// the cache and the command.
+func TestDenialFreesTheValues(t *testing.T) {
+	dir := cacheDirs(t)
+	started := filepath.Join(dir, "started")
+	t.Setenv("TEST_COMMAND", started)
+	// The value is too large to share an allocation with other objects.
+	src := newSource(offline(set(1, strings.Repeat("x", 64), "a")), nil)
+	value := weak.Make(&src.set.Values[0].Bytes.Reveal()[0])
+	run(t, configure(t, dir, cached+fmt.Sprintf(`
+socket: {path: s, allow: [{user: '%d', variables: ['*']}]}
+command: {argv: [%q]}`, os.Getuid(), os.Args[0])), src)
+	await(t, "the command", func() bool { b, _ := os.ReadFile(started); return len(b) > 0 })
+	src.mu.Lock()
+	src.set, src.err = nil, errDenied
+	src.mu.Unlock()
+	src.changed <- struct{}{}
+	await(t, "the value is freed", func() bool { runtime.GC(); return value.Value() == nil })
 }
 
 // If the pipeline does not allow offline use, nothing is cached and an existing cache is deleted.

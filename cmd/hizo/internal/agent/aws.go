@@ -84,13 +84,13 @@ func (s *secrets) accessKey(
 			},
 		})
 		if err != nil {
-			return awsCredentials{}, s.cacheTTL(err), err
+			return awsCredentials{}, s.noteResult(err), err
 		}
 		defer got.Wipe()
 		return awsCredentials{
 			AccessKeyID: string(got.Values[0].Value.Reveal()), SecretAccessKey: string(got.Values[1].Value.Reveal()),
 			Expiration: got.Until.UTC().Format(time.RFC3339), version: got.Values[0].Version,
-		}, max(keepAtLeast, min(s.cacheTTL(nil), time.Until(got.Until)-minKeyLeft)), nil
+		}, max(keepAtLeast, min(s.noteResult(nil), time.Until(got.Until)-minKeyLeft)), nil
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"os/user"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -25,16 +26,26 @@ import (
 type file struct {
 	FileConfig
 	environ []string // environment of the reload command
-	// values that were last written to the file and, if Reload is set, successfully reloaded
+	// digests of the values that were last written to the file and, if Reload is set, successfully
+	// reloaded
 	inUse *values.Set
 
 	unresolved bool // whether the content contains a secret reference that was not replaced by its value
 }
 
 // update writes the file and triggers a reload if its content has changed. A failed reload is
-// retried by the next update.
+// retried by the next update. If the agent no longer has a value that the template needs, update
+// removes the file, without a reload.
 func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err error) {
 	content, err := f.template.Render(set)
+	if err != nil && f.lacksValue(set) {
+		if err := os.Remove(f.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return false, err
+		}
+		if f.inUse = (&values.Set{}); set.Denied != nil {
+			return false, nil
+		}
+	}
 	if err != nil {
 		return false, err
 	}
@@ -56,8 +67,16 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	return changed, nil
 }
 
-// usedValues returns the values that the template uses.
-func (f *file) usedValues(set *values.Set) *values.Set { return set.Only(f.template.Uses) }
+// usedValues returns the digests of the values that the template uses.
+func (f *file) usedValues(set *values.Set) *values.Set { return set.Only(f.template.Uses).Digests() }
+
+// lacksValue reports whether the template names a value that is not in the set.
+func (f *file) lacksValue(set *values.Set) bool {
+	return slices.ContainsFunc(slices.Concat(f.template.References, f.template.Variables), func(name string) bool {
+		_, ok := set.Get(name)
+		return !ok
+	})
+}
 
 // replace writes the file atomically, unless its content, mode and owner are already correct.
 func (f *file) replace(content []byte) (changed bool, err error) {

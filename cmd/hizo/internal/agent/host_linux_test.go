@@ -108,9 +108,7 @@ func (s *site) host(cluster *client.Client, config string) *host {
 	job.Consumer, job.ConsumerID = true, ConsumerID()
 	source := values.NewCluster(job, cluster, s.t.Logf)
 	a, err := New(Options{
-		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, IsUnavailable: func(error) bool {
-			return false
-		}, Log: slog.New(slog.DiscardHandler),
+		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, Log: slog.New(slog.DiscardHandler),
 	})
 	s.must(nil, err)
 	ended := make(chan struct{})

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -50,14 +52,16 @@ type processID struct {
 	id  string
 }
 
-// process is a client process with an open notification stream. The `holds` field is guarded by
-// processes.mu.
+// process is a client process with an open notification stream. The `holds` and `refetch` fields
+// are guarded by processes.mu.
 type process struct {
 	pid    int // 0 if the process is in a PID namespace that the agent cannot see
 	name   string
 	end    context.CancelFunc
 	wakeup chan struct{} // wakes the handler of the process's stream
 	holds  map[name.Resource]hold
+	// secrets whose granted fields have changed since the last line of the process's stream
+	refetch map[name.Resource]bool
 }
 
 // hold records the oldest version of a secret that a process still uses.
@@ -71,7 +75,8 @@ type hold struct {
 type followed struct {
 	current   uint32
 	since     time.Time // when the current version last changed
-	rejection error     // permanent error of the last fetch, if any
+	rejection error     // denial of the last fetch, if any
+	fields    []string  // sorted names of the fields of the last fetch
 	held      time.Time // last time that a process was using the secret
 	stop      context.CancelFunc
 }
@@ -103,6 +108,7 @@ func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	p.wakeup, p.holds = make(chan struct{}, 1), map[name.Resource]hold{}
+	p.refetch = map[name.Resource]bool{}
 	if before := ps.all[id]; before != nil {
 		p.holds = before.holds
 		before.end()
@@ -119,16 +125,21 @@ func (ps *processes) register(id processID, p *process) (leave func()) {
 }
 
 // current returns the current version of each secret that p uses. The version is 0 if the cluster
-// denies access to the secret.
+// denies access to the secret. It is also 0 once after the granted fields have changed, so that the
+// process fetches the secret again.
 func (ps *processes) current(p *process) map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	versions := map[string]uint32{}
 	for secret := range p.holds {
 		versions[secret.String()] = 0
-		if f := ps.followed[secret]; f != nil && f.rejection == nil {
+		if f := ps.followed[secret]; f != nil && f.rejection == nil && !p.refetch[secret] {
 			versions[secret.String()] = f.current
 		}
+	}
+	if len(p.refetch) > 0 {
+		clear(p.refetch)
+		wake(p.wakeup)
 	}
 	return versions
 }
@@ -209,13 +220,20 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil || rejected(err) {
+		if err == nil || client.IsDenial(err) {
 			ps.mu.Lock()
+			// A grant can change the fields that the agent gets, although the version stays the same.
+			fields := slices.Sorted(maps.Keys(e.value.GetFields()))
+			regranted := f.fields != nil && f.current == e.value.GetVersion() && !slices.Equal(fields, f.fields)
+			f.fields = fields
 			if f.rejection = err; err == nil && f.current != e.value.GetVersion() {
 				f.current, f.since = e.value.GetVersion(), time.Now()
 			}
 			for _, p := range ps.all {
 				if _, holds := p.holds[secret]; holds {
+					if regranted {
+						p.refetch[secret] = true
+					}
 					wake(p.wakeup)
 				}
 			}

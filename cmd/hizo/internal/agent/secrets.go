@@ -2,8 +2,8 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"log/slog"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -80,6 +80,7 @@ func (s *secrets) watch(log *slog.Logger) {
 				s.changed(change)
 			}
 			if err != nil && s.baseCtx.Err() == nil {
+				s.noteResult(err)
 				log.Warn("cannot watch for changes of secrets; retrying", slog.Any("error", err))
 			}
 		}
@@ -110,20 +111,23 @@ func (s *secrets) changed(c client.Change) {
 	}
 }
 
-// cacheTTL returns how long a response may be cached.
-func (s *secrets) cacheTTL(err error) time.Duration {
+// noteResult takes the error of an RPC, which may be nil, and returns how long the response may be
+// cached. If the agent's login was rejected, it drops all cached values without waiting for the
+// watch, whose node may hang.
+func (s *secrets) noteResult(err error) time.Duration {
+	loggedOut := s.cluster.DiscardToken(err) || errors.Is(err, client.ErrNoToken)
+	if loggedOut {
+		s.values.drop(func(_ name.Reference, v *hizov1.RevealResponse) bool { return v != nil })
+		s.keys.drop(func(_ name.Resource, key awsCredentials) bool { return key.version != 0 })
+		s.names.drop(func(_ struct{}, names []listed) bool { return names != nil })
+	}
 	switch {
-	case err != nil && !rejected(err):
+	case err != nil && !client.IsDenial(err):
 		return keepAtLeast
-	case s.watched.Load():
+	case s.watched.Load() && !loggedOut:
 		return keepWatched
 	}
 	return keepUnwatched
-}
-
-// rejected reports whether err is permanent, so that a retry would fail in the same way.
-func rejected(err error) bool {
-	return statusOf(err) == http.StatusForbidden || statusOf(err) == http.StatusNotFound
 }
 
 // get returns those fields of a secret that the agent is allowed to read. The `followed` argument
@@ -134,7 +138,7 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 		got, err := inject.FetchWhole(s.baseCtx, s.cluster.Secrets(), inject.WholeRequest{
 			Execution: s.execution, Secret: ref.Resource, Version: uint32(ref.Version), Consumer: followed,
 		})
-		return got, s.cacheTTL(err), err
+		return got, s.noteResult(err), err
 	})
 }
 
@@ -158,7 +162,7 @@ func (s *secrets) list(ctx context.Context) (*entry[[]listed], error) {
 				all = append(all, listed{item.GetVault() + "/" + item.GetPath(), item.GetVersion()})
 			}
 			if after = page.GetNext(); after == "" {
-				return all, s.cacheTTL(err), err
+				return all, s.noteResult(err), err
 			}
 		}
 	})

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -258,6 +260,48 @@ func testAWS(s *site) {
 	})
 	putKey("B")
 	await(s.t, "the new key", func() bool { return get(addr, token)["AccessKeyId"] == "B" })
+}
+
+// frozenConn is a connection to a node that stops responding, without closing, once frozen is set.
+type frozenConn struct {
+	net.Conn
+	frozen *atomic.Bool
+}
+
+func (c frozenConn) Read(b []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(b); !c.frozen.Load() {
+			return n, err
+		} else if err != nil {
+			return 0, err
+		}
+	}
+}
+
+// If the watched node freezes, the agent learns of a revocation when the keepalive fails.
+func TestRevocationAtFrozenNode_Slow(t *testing.T) {
+	s := newSite(t, apitest.StartAny(t, apitest.Options{}), "frozen")
+	var frozen atomic.Bool
+	cluster, err := client.New(client.Config{
+		Addrs: s.Addrs(), CA: s.CA, Token: client.Token(s.workload.Token),
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err != nil || frozen.Load() { // new connections stand for the other nodes
+				return conn, err
+			}
+			return frozenConn{conn, &frozen}, nil
+		},
+	})
+	s.must(nil, err)
+	t.Cleanup(func() { cluster.Close() })
+	h := s.host(cluster, strings.Replace(allowing("'*'"), "secrets:", "variables: [PW], secrets:", 1)+
+		"variables: {PW: 'hizo://frozen/db#password'}")
+	h.soon("GET /v1/values/PW", `"one"`)
+	h.expect("GET /v1/secrets/"+s.db, "", `"one"`)
+	frozen.Store(true)
+	s.permit(`== Hizo::Secret::"frozen/other"`)
+	h.soon("GET /v1/secrets/"+s.db, "PERMISSION_DENIED")
+	h.soon("GET /v1/values/PW", "PERMISSION_DENIED")
 }
 
 func TestOnDemandMistakes(t *testing.T) {

@@ -220,7 +220,7 @@ func reject(w http.ResponseWriter, reason, text string) {
 func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	names := s.allowed(r)
 	s.mu.Lock()
-	a := valueResponse{Generation: s.generation}
+	a, isDenied := valueResponse{Generation: s.generation}, s.set != nil && s.set.Denied != nil
 	if s.set != nil {
 		for _, v := range s.set.Values {
 			if selects(names, v.Name) {
@@ -231,8 +231,15 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	s.mu.Unlock()
+	if isDenied && len(names) > 0 {
+		fail(w, errValuesDenied)
+		return
+	}
 	reply(w, http.StatusOK, a)
 }
+
+// errValuesDenied omits the cluster's message, which may name secrets of other local users.
+var errValuesDenied = denied("the cluster has denied the agent its values: read the agent's log")
 
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	variable := r.PathValue("name")
@@ -255,6 +262,10 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	if set == nil || !until.IsZero() && time.Now().After(until) {
 		reject(w, client.ReasonUnreachable,
 			"the cluster has been unreachable for too long, and the values have expired: try again later")
+		return
+	}
+	if set.Denied != nil {
+		fail(w, errValuesDenied)
 		return
 	}
 	v, ok := set.Get(variable)

@@ -207,25 +207,24 @@ func fail(w http.ResponseWriter, err error) {
 	reason := client.ReasonUnreachable
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		reason = cmp.Or(e.Reason, reason)
+	} else if client.IsDenial(err) {
+		reason = hizov1.ReasonUnauthenticated
 	}
-	reply(w, statusOf(err), map[string]string{"error": err.Error(), "reason": reason})
+	reply(w, statusOf(reason), map[string]string{"error": err.Error(), "reason": reason})
 }
 
-// statusOf returns the HTTP status for an error. It returns 503 if a retry may succeed.
-func statusOf(err error) int {
-	e, ok := errors.AsType[*client.Error](err)
-	if !ok {
-		return http.StatusServiceUnavailable
-	}
-	switch e.Reason {
+// statusOf returns the HTTP status for an error reason. Only an outage has the status 503.
+func statusOf(reason string) int {
+	switch reason {
 	case hizov1.ReasonInvalid, hizov1.ReasonLimit, hizov1.ReasonTooLarge:
 		return http.StatusBadRequest
-	case hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated:
-		return http.StatusForbidden
 	case hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed:
 		return http.StatusNotFound
 	case hizov1.ReasonConflict:
 		return http.StatusConflict
+	}
+	if client.IsDenial(&client.Error{Reason: reason}) {
+		return http.StatusForbidden
 	}
 	return http.StatusServiceUnavailable
 }

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"time"
@@ -80,9 +79,10 @@ func (u *upstream) watch() {
 		case err == nil:
 			u.handleGrant(state, asked)
 			pause = retryFirst
-		case !upstreams.Withdrawn(err) && !errors.Is(err, client.ErrNoToken):
+		case !client.IsDenial(err):
 			values.Sleep(u.b.baseCtx, retryFirst)
 		case u.handleDenial(err):
+			u.b.cfg.Cluster.DiscardToken(err) // only now, so that a slow login does not keep sessions open
 			values.Sleep(u.b.baseCtx, pause)
 			pause = min(2*pause, retryMax)
 		}
@@ -156,6 +156,7 @@ func (u *upstream) load(ctx context.Context) error {
 	asked := time.Now()
 	r, err := u.handle.Fetch(ctx)
 	if err != nil {
+		u.stopIfDenied(err)
 		return err
 	}
 	c := newCredential(r, known)
@@ -168,6 +169,7 @@ func (u *upstream) load(ctx context.Context) error {
 	}
 	if err != nil {
 		r.Wipe()
+		u.stopIfDenied(err)
 		return fmt.Errorf("upstream %s: %w", u.name, err)
 	}
 	u.b.mu.Lock()
@@ -179,6 +181,16 @@ func (u *upstream) load(ctx context.Context) error {
 	u.install(c)
 	u.confirm(asked)
 	return nil
+}
+
+// stopIfDenied closes all sessions if err means that the cluster has denied a new credential. The
+// watch method handles a rejected token.
+func (u *upstream) stopIfDenied(err error) {
+	if client.IsDenial(err) && !client.IsReason(err, hizov1.ReasonUnauthenticated) {
+		u.b.mu.Lock()
+		defer u.b.mu.Unlock()
+		u.stop()
+	}
 }
 
 // The methods below require b.mu to be held.

@@ -3,7 +3,7 @@ package joblogin
 import (
 	"context"
 	"crypto/tls"
-	"errors"
+	"fmt"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -88,7 +88,7 @@ func (c *Job) byJWT(s *cli.Session, cfg client.Config) {
 // happens within the margin.
 const reloginMargin = 2 * time.Hour
 
-var errCredentialExhausted = errors.New("the credential of this job allows no further login")
+var errCredentialExhausted = fmt.Errorf("%w: the credential of this job allows no further login", client.ErrNoToken)
 
 // bySecretID logs in with a secret ID. Only this process can reuse the secret ID, because later
 // logins must present the same random client key as the first login (see NewClientKey).
@@ -165,7 +165,7 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 		over := !t.now().Before(t.expires)
 		t.mu.Unlock()
 		if over {
-			note("hizo: the login has expired: without a new one, changes of the values are not followed and no rotation waits for this run")
+			note("hizo: the login has expired: without a new one, no values are served or updated, and no rotation waits for this run")
 			return
 		}
 	}

@@ -276,6 +276,7 @@ type workloadTokens struct {
 	needsValidToken bool                     // whether a new login requires an unexpired token
 
 	loggedIn atomic.Bool // whether a token has been obtained; can be read without holding mu
+	rejected atomic.Bool // whether the cluster has rejected a token since the last call to get
 
 	mu      sync.Mutex
 	report  func(end time.Time) // tells the user how long the login lasts; may be nil
@@ -293,10 +294,16 @@ const queueTimeout = 10 * time.Minute
 // retryLogin is the pause after a failed login while the old token is still valid.
 const retryLogin = 10 * time.Second
 
+// discard makes the next call to get log in again, unless a login is due within retryLogin anyway.
+func (t *workloadTokens) discard() { t.rejected.Store(true) }
+
 func (t *workloadTokens) get(ctx context.Context) (string, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()
+	if t.rejected.Swap(false) && t.renew.Sub(now) > retryLogin {
+		t.renew = now
+	}
 	if t.token != "" && now.Before(t.renew) && now.Before(t.expires) {
 		return t.token, nil
 	}
@@ -373,7 +380,7 @@ func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Token = c.tokens.get
+	cfg.Token, cfg.DiscardToken = c.tokens.get, c.tokens.discard
 	if s.Client, err = client.New(cfg); err != nil {
 		return nil, err
 	}

@@ -127,8 +127,8 @@ func (d *Dir) Write(name string, content []byte, mode os.FileMode) error {
 	return os.Rename(tmp, d.Path(name))
 }
 
-// Remove removes a file.
-func (d *Dir) Remove(name string) error { return os.Remove(d.Path(name)) }
+// Remove removes a file, if it exists.
+func (d *Dir) Remove(name string) error { return os.RemoveAll(d.Path(name)) }
 
 // Close removes the directory.
 func (d *Dir) Close() error {

@@ -10,10 +10,14 @@
 // values. A value in a file counts as received once the file is replaced and the signal is sent. A
 // value in an environment variable counts as received once the command has restarted, or once a
 // reload command has exited with 0. A reload command gets the new values in its environment.
+//
+// If the cluster denies the values, Run removes the secret files at once and cancels a pending
+// reaction. The command keeps running, but it is not started again with the denied values.
 package supervise
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -30,7 +34,7 @@ import (
 type Job interface {
 	// Command updates the secret files and returns the command to run with the given values.
 	Command(*values.Set) (child.Command, error)
-	// Update replaces the files whose values have changed.
+	// Update replaces the files whose values have changed. If the Set has Denied, it removes them.
 	Update(*values.Set) error
 	// Live reports whether a variable's value is delivered in a file, and so can change while the
 	// command runs.
@@ -56,15 +60,16 @@ type Config struct {
 type supervision struct {
 	Config
 	child   *child.Child
-	inUse   *values.Set // values that the command currently uses
-	applied *values.Set // values that triggered the last reaction; the command may not use all of them yet
+	inUse   *values.Set // digests of the values that the command currently uses
+	applied *values.Set // digests of the values that triggered the last reaction; not all may be in use yet
 	pending *values.Set // newer values that have not been delivered to the command yet
+	denied  error       // why the cluster denies the values; nil while it grants them
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
 	ending    bool              // whether a termination signal arrived during a restart
 	reloaded  chan error        // receives the result of the running reload command; nil if none is running
-	reloading *values.Set       // values passed to the running reload command
+	reloading *values.Set       // digests of the values passed to the running reload command
 }
 
 // Run starts the command and returns the exit status of the last child. It returns an error if the
@@ -74,6 +79,7 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 		cfg.Stop = syscall.SIGTERM
 	}
 	s := &supervision{Config: cfg}
+	s.First = nil // keep no copy of the values
 	if err := s.start(cfg.First); err != nil {
 		return child.Status{}, err
 	}
@@ -109,6 +115,9 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			if s.ending {
 				return status, nil
 			}
+			if s.denied != nil {
+				return child.Status{}, fmt.Errorf("the command was not restarted: %w", s.denied)
+			}
 			if err := s.start(s.pending); err != nil {
 				return child.Status{}, err
 			}
@@ -130,12 +139,12 @@ func (s *supervision) start(set *values.Set) error {
 	if err != nil {
 		return err
 	}
-	s.child, s.applied, s.pending = c, set, nil
-	s.recordUse(set)
+	s.child, s.applied, s.pending = c, set.Digests(), nil
+	s.recordUse(s.applied)
 	return nil
 }
 
-// recordUse records the values that the command now uses.
+// recordUse records the digests of the values that the command now uses.
 func (s *supervision) recordUse(set *values.Set) {
 	s.inUse = set
 	if s.InUse != nil {
@@ -145,11 +154,20 @@ func (s *supervision) recordUse(set *values.Set) {
 
 // changed schedules the reaction to new values.
 func (s *supervision) changed(set *values.Set) {
-	idle := s.stopped == nil && s.reloaded == nil
-	if idle && len(set.Changed(s.applied)) == 0 {
+	if set.Denied != nil || s.denied != nil { // remove or restore the files without a delay
+		if err := s.Job.Update(set); err != nil {
+			s.Note("hizo: cannot update the files with secrets: %v", err)
+		}
+	}
+	if s.denied = set.Denied; s.denied != nil {
+		s.pending, s.splay = nil, nil
+		return
+	}
+	idle, digests := s.stopped == nil && s.reloaded == nil, set.Digests()
+	if idle && len(digests.Changed(s.applied)) == 0 {
 		// The values are unchanged, although their versions may be newer.
-		s.pending, s.splay, s.applied = nil, nil, set
-		s.recordUse(s.merged(set, func(string) bool { return false }))
+		s.pending, s.splay, s.applied = nil, nil, digests
+		s.recordUse(s.merged(digests, func(string) bool { return false }))
 		return
 	}
 	s.pending = set
@@ -174,7 +192,8 @@ func (s *supervision) applyPending(ctx context.Context) {
 	if set == nil {
 		return
 	}
-	names := strings.Join(set.Changed(s.applied), ", ")
+	digests := set.Digests()
+	names := strings.Join(digests.Changed(s.applied), ", ")
 	if s.OnChange.Kind == Restart {
 		s.Note("hizo: changed: %s: the command is restarted", names)
 		s.restart()
@@ -188,12 +207,12 @@ func (s *supervision) applyPending(ctx context.Context) {
 	}
 	if s.OnChange.Kind == Exec {
 		s.Note("hizo: changed: %s: the reload command is run", names)
-		s.applied = set
+		s.applied = digests
 		s.reload(ctx, set)
 		return
 	}
 	var stale []string
-	for _, name := range set.Changed(s.applied) {
+	for _, name := range digests.Changed(s.applied) {
 		if !s.Job.Live(name) {
 			stale = append(stale, name)
 		}
@@ -207,8 +226,8 @@ func (s *supervision) applyPending(ctx context.Context) {
 	if len(stale) > 0 {
 		s.Note("hizo: changed: %s: variables of a running command stay as they are (use --on-change restart, or --secret-file)", strings.Join(stale, ", "))
 	}
-	s.applied = set
-	s.recordUse(s.merged(set, s.Job.Live))
+	s.applied = digests
+	s.recordUse(s.merged(digests, s.Job.Live))
 }
 
 // restart stops the child in the background. Run starts the next child once this child has exited.
@@ -222,11 +241,11 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the values that the running command uses after an update. A variable takes its
-// value from the `set` argument if the `live` function returns true for the variable, or if the
-// bytes are unchanged. Other variables keep their old values.
+// merged returns the digests of the values that the running command uses after an update. A
+// variable takes its digest from the `set` argument if the `live` function returns true for the
+// variable, or if the digest is unchanged. Other variables keep their old digests.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
-	out := &values.Set{Offline: set.Offline}
+	out := &values.Set{}
 	for _, v := range set.Values {
 		old, had := s.inUse.Get(v.Name)
 		if live(v.Name) || had && old.Bytes.Equal(v.Bytes) {
@@ -254,7 +273,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	for _, f := range cmd.Files {
 		f.Close() // these files are not needed, because no new child is started
 	}
-	s.reloaded, s.reloading = make(chan error, 1), set
+	s.reloaded, s.reloading = make(chan error, 1), set.Digests()
 	run, cancel := context.WithTimeout(ctx, s.Grace)
 	hook := exec.CommandContext(run, "/bin/sh", "-c", s.OnChange.Command)
 	hook.Env = append(cmd.Env, "HIZO_CHILD_PID="+strconv.Itoa(s.child.Pid()))

@@ -3,6 +3,7 @@ package supervise_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -241,6 +242,22 @@ func TestKillsWhatDoesNotEnd(t *testing.T) {
 	x.news <- set(2, "two", "uno")
 	x.line("run two uno")
 	x.exits(3)
+}
+
+// A denial during a restart ends the supervision, instead of starting a command with the values.
+func TestDenialDuringRestart(t *testing.T) {
+	x := start(t, "twice", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
+	x.line("run one uno")
+	x.news <- set(2, "two", "uno")
+	x.line("term one uno")
+	denial := errors.New("denied")
+	x.news <- &values.Set{Denied: denial}
+	if err := unix.Kill(unix.Getpid(), unix.SIGUSR1); err != nil {
+		t.Fatal(err)
+	}
+	if <-x.ended; !errors.Is(x.err, denial) {
+		t.Errorf("got %v", x.err)
+	}
 }
 
 // A termination signal during a restart ends the supervision.

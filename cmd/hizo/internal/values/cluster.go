@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/inject"
@@ -29,11 +30,13 @@ type Cluster struct {
 
 	// These fields hold the results of the last Fetch. Only the goroutine that calls Fetch may
 	// access them.
-	have     map[string]uint32 // fetched version of each secret, except where the reference pins a version
-	leased   bool
-	pipeline string
-	warned   []string
-	stream   *stream // open watches, or nil if nothing is watched
+	have    map[string]uint32 // fetched version of each secret, except where the reference pins a version
+	pinned  map[string]bool   // secrets of the references that pin a version
+	leased  bool
+	offline time.Duration
+	fetched bool // whether the cluster has ever returned the values
+	warned  []string
+	stream  *stream // open watches, or nil if nothing is watched
 
 	// Only the goroutine that calls the Uses method may access these fields.
 	consumer *client.Consumer
@@ -74,6 +77,28 @@ func (e *MissingError) Error() string {
 
 // Fetch implements Source.
 func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
+	set, err := c.fetch(ctx)
+	if IsDenial(err) {
+		c.stopWatching()
+		c.cluster.DiscardToken(err)
+	}
+	return set, err
+}
+
+// withRelogin makes a call, and repeats it once if the cluster rejects the token, because a new
+// login may replace the token. An outage during the second attempt does not hide the rejection.
+func withRelogin(cluster *client.Client, call func() error) error {
+	rejection := call()
+	if !cluster.DiscardToken(rejection) {
+		return rejection
+	}
+	if err := call(); err == nil || IsDenial(err) {
+		return err
+	}
+	return rejection
+}
+
+func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 	set := &Set{}
 	ok := false
 	defer func() {
@@ -81,17 +106,30 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 			set.Wipe()
 		}
 	}()
-	c.have, c.leased = map[string]uint32{}, false
+	c.have, c.pinned, c.leased = map[string]uint32{}, map[string]bool{}, false
 	request, at := c.job.request()
 	got := &inject.Values{}
+	var err error
 	if c.job.Injects() {
-		var err error
-		if got, err = inject.Fetch(ctx, c.Injector, request); err != nil {
-			return nil, err
+		attempt := func() (err error) {
+			got, err = inject.Fetch(ctx, c.Injector, request)
+			return err
+		}
+		if c.fetched {
+			err = withRelogin(c.cluster, attempt)
+		} else { // the first call may include the login, which must not be repeated
+			err = attempt()
 		}
 	}
+	if c.leases != nil && (err == nil || IsDenial(err)) {
+		c.leases.dropDenied(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.fetched = true
 	defer got.Wipe() // the returned Set has its own copies of the values
-	c.pipeline, set.Offline = got.Pipeline, got.Offline
+	c.offline, set.Offline = got.Offline, got.Offline
 	for _, text := range got.Warnings {
 		if !slices.Contains(c.warned, text) {
 			c.note("warning: %s", text)
@@ -99,7 +137,6 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	}
 	c.warned = got.Warnings
 	for i, w := range c.job.Wants {
-		var err error
 		switch {
 		case w.Ref != nil:
 			v := got.Values[at[i]]
@@ -180,6 +217,8 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	})
 	if ref.Version == 0 {
 		c.have[ref.Resource.String()] = version
+	} else {
+		c.pinned[ref.Resource.String()] = true
 	}
 }
 

@@ -3,6 +3,8 @@ package values
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -121,6 +123,31 @@ func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) {
 	select {
 	case l.ended <- struct{}{}:
 	default:
+	}
+}
+
+// dropDenied asks the cluster whether each current lease is still allowed, by renewing it. It drops
+// the leases that are denied, and wipes the credentials of all leases that are not current. It must
+// not be called concurrently with Get or with any use of the credentials.
+func (l *Leases) dropDenied(ctx context.Context) {
+	l.mu.Lock()
+	held, all := maps.Clone(l.held), slices.Clone(l.all)
+	l.mu.Unlock()
+	for role, set := range held {
+		err := withRelogin(l.cluster, func() error {
+			_, err := l.service.Renew(ctx, &hizov1.RenewLeaseRequest{Id: set.Leases()[0].GetId()})
+			return err
+		})
+		// A lease at its maximum lifetime can't be renewed, but it is valid until it expires.
+		if client.IsDenial(err) && !client.IsReason(err, hizov1.ReasonExpired) {
+			l.Drop(role, set)
+			delete(held, role)
+		}
+	}
+	for _, set := range all {
+		if !slices.Contains(slices.Collect(maps.Values(held)), set) {
+			set.Wipe()
+		}
 	}
 }
 

@@ -47,6 +47,6 @@ func KeepToken(
 		}
 	}
 	if ctx.Err() == nil {
-		note("hizo: the login expires at %s and can't be renewed: changes of the values are not followed after that, and no rotation waits for this run", end.UTC().Format(time.RFC3339))
+		note("hizo: the login expires at %s and can't be renewed: after that, no values are served or updated, and no rotation waits for this run", end.UTC().Format(time.RFC3339))
 	}
 }

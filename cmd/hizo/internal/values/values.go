@@ -3,11 +3,13 @@ package values
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
@@ -38,6 +40,9 @@ type Set struct {
 	// Offline is how long the values may be used without contacting the cluster again. Zero forbids
 	// offline use.
 	Offline time.Duration
+	// Denied is set if the cluster has denied the job its values. The set is then empty, and its
+	// receiver must stop serving the earlier values and discard its copies of them.
+	Denied error
 }
 
 // Get returns the value of a variable.
@@ -60,7 +65,7 @@ func (s *Set) WithParts() (all []Value) {
 // Only returns the subset of values whose variables match the predicate. The subset shares its
 // bytes with s.
 func (s *Set) Only(some func(variable string) bool) *Set {
-	out := &Set{Offline: s.Offline}
+	out := &Set{Offline: s.Offline, Denied: s.Denied}
 	for _, v := range s.Values {
 		if some(v.Name) {
 			out.Values = append(out.Values, v)
@@ -85,6 +90,18 @@ func (s *Set) Changed(old *Set) []string {
 		}
 	}
 	return slices.Sorted(maps.Keys(names))
+}
+
+// Digests returns a copy of s in which each value is replaced by its SHA-256. Code that only needs
+// Changed and Versions keeps this copy, so that it holds no value that could be revoked.
+func (s *Set) Digests() *Set {
+	out := &Set{}
+	for _, v := range s.Values {
+		sum := sha256.Sum256(v.Bytes.Reveal())
+		v.Bytes, v.Parts = secret.New(sum[:]), (&Set{Values: v.Parts}).Digests().Values
+		out.Values = append(out.Values, v)
+	}
+	return out
 }
 
 // Versions returns the version in use of each secret, or the oldest if several versions are in use.
@@ -133,53 +150,129 @@ var ErrClosed = errors.New("changes of the values are not followed any more")
 // record, so fast retries would flood the audit log.
 const (
 	retryFirst = time.Second
-	retryMax   = 5 * time.Minute
+	retryMax   = time.Minute
 )
+
+// confirmTimeout is how long the values stay in use after a watch was denied, while a fetch checks
+// whether the values are denied too.
+const confirmTimeout = 5 * time.Second
+
+// IsDenial reports whether an error of a Source means that the job must give up its values. That
+// is so for the errors of client.IsDenial, and if the job no longer matches its pipeline.
+func IsDenial(err error) bool {
+	_, missing := errors.AsType[*MissingError](err)
+	return missing || client.IsDenial(err)
+}
 
 // Follow fetches the values whenever they may have changed and sends them on the returned channel,
 // until ctx is done. A slow receiver gets only the newest values. If `due` is true, the first fetch
 // happens immediately. Failed fetches are retried, and each distinct error is passed to the `note`
 // function once.
+//
+// After a denial (see IsDenial), Follow sends a Set with Denied. After any other error it sends
+// nothing, so the last Set stays in effect.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
-	news := make(chan *Set, 1)
-	go func() {
-		defer close(news)
-		pause := retryFirst
-		reported := ""
-		for {
-			var set *Set
-			var err error
-			if !due {
-				err = src.Await(ctx)
-				due = err == nil
-			}
-			if due {
-				set, err = src.Fetch(ctx)
-				due = err != nil
-			}
-			if errors.Is(err, ErrClosed) || ctx.Err() != nil {
-				return
-			}
-			if err != nil {
-				if text := err.Error(); text != reported {
-					note("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying",
-						err)
-					reported = text
-				}
-				if !Sleep(ctx, pause) {
-					return
-				}
-				pause = min(2*pause, retryMax)
-				continue
-			}
-			if reported != "" {
-				note("hizo: changes of the values are followed again")
-			}
-			reported, pause = "", retryFirst
-			Replace(news, set)
+	f := &follower{src: src, note: note, news: make(chan *Set, 1)}
+	go f.run(ctx, due)
+	return f.news
+}
+
+// follower is the state of one call to Follow. One goroutine owns it.
+type follower struct {
+	src      Source
+	note     func(format string, args ...any)
+	news     chan *Set
+	denied   bool   // whether the last Set had Denied
+	reported string // text of the last error that was passed to note
+}
+
+func (f *follower) run(ctx context.Context, due bool) {
+	defer close(f.news)
+	pause, retried := retryFirst, time.Now()
+	for {
+		var err error
+		if !due {
+			err = f.src.Await(ctx)
 		}
+		// A denied watch does not prove that the values are denied. For example, the pipeline may no
+		// longer use the watched secret. The fetch decides.
+		if err == nil || IsDenial(err) {
+			wasDenied := f.denied
+			fetchErr := f.fetch(ctx, err)
+			if due = fetchErr != nil; due {
+				err = fetchErr
+			} else if wasDenied {
+				pause = retryFirst
+			}
+		}
+		if errors.Is(err, ErrClosed) || ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			if f.reported != "" {
+				f.note("hizo: changes of the values are followed again")
+			}
+			f.reported = ""
+			continue
+		}
+		if !f.denied {
+			f.report("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying", err)
+		}
+		if time.Since(retried) > 2*pause {
+			pause = retryFirst
+		}
+		if !Sleep(ctx, pause) {
+			return
+		}
+		pause, retried = min(2*pause, retryMax), time.Now()
+	}
+}
+
+// fetch fetches the values and sends the result. If watchDenial is not nil, the values count as
+// denied unless the fetch succeeds within confirmTimeout.
+func (f *follower) fetch(ctx context.Context, watchDenial error) error {
+	var set *Set
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		set, err = f.src.Fetch(ctx)
 	}()
-	return news
+	if watchDenial != nil {
+		select {
+		case <-done:
+		case <-time.After(confirmTimeout):
+			f.deny(watchDenial)
+		}
+	}
+	<-done
+	switch {
+	case err == nil:
+		f.denied = false
+		Replace(f.news, set)
+	case IsDenial(err):
+		f.deny(err)
+	case watchDenial != nil:
+		f.deny(watchDenial)
+	}
+	return err
+}
+
+func (f *follower) deny(why error) {
+	if !f.denied {
+		f.reported = ""
+	}
+	f.denied = true
+	Replace(f.news, &Set{Denied: why})
+	f.report("hizo: the values were denied (%v): they are no longer served, and their files are removed; retrying", why)
+}
+
+// report passes an error to note, unless it is the same as the last one.
+func (f *follower) report(format string, err error) {
+	if text := err.Error(); text != f.reported {
+		f.note(format, err)
+		f.reported = text
+	}
 }
 
 // Replace sends a value on a channel with capacity 1, discarding any older value that has not been

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -138,6 +140,37 @@ func TestFollow(t *testing.T) {
 			t.Error("more news after the end")
 		}
 	})
+}
+
+// After a denied watch, the values stay in use only if a fetch succeeds in time.
+func TestFollowAfterDeniedWatch(t *testing.T) {
+	denial := &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "denied"}
+	for name, tt := range map[string]struct {
+		takes  time.Duration
+		err    error
+		denied bool
+	}{
+		"granted": {}, "denied": {err: denial, denied: true}, "slow": {takes: time.Hour, denied: true},
+		"outage": {err: &client.Error{Reason: hizov1.ReasonSealed}, denied: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			src := &source{changed: make(chan error), respond: func(n int) (*values.Set, error) {
+				if n > 1 {
+					return version(2), nil
+				}
+				time.Sleep(tt.takes)
+				return version(1), tt.err
+			}}
+			news := values.Follow(t.Context(), src, false, t.Logf)
+			src.changed <- denial
+			if set := <-news; (set.Denied != nil) != tt.denied || (len(set.Values) == 0) != tt.denied {
+				t.Errorf("%s: got %+v", name, set)
+			}
+			if tt.denied && (<-news).Denied != nil {
+				t.Errorf("%s: the values did not come back", name)
+			}
+		})
+	}
 }
 
 func TestFollowThatIsDue(t *testing.T) {

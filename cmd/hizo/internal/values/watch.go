@@ -1,10 +1,12 @@
 package values
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -12,6 +14,10 @@ import (
 
 // watchSecrets is the maximum number of secrets in one watch.
 const watchSecrets = 64
+
+// refetchEvery is the longest time between two fetches. It bounds how long values outlive a loss of
+// access that no watch reports, such as the expiry of an encrypted variable.
+const refetchEvery = time.Hour
 
 // stream merges the events of several watches: the watches on the secrets and the watch on the
 // pipeline.
@@ -32,17 +38,20 @@ type watchEvent struct {
 // Await implements Source. Every watch begins by reporting the current secret versions, so no
 // change between Fetch and the start of the watch is missed.
 func (c *Cluster) Await(ctx context.Context) error {
-	secrets := slices.Sorted(maps.Keys(c.have))
+	secrets := slices.AppendSeq(slices.Collect(maps.Keys(c.have)), maps.Keys(c.pinned))
+	slices.Sort(secrets)
+	secrets = slices.Compact(secrets)
 	if c.stream != nil && !slices.Equal(c.stream.secrets, secrets) {
-		c.stream.stop()
-		c.stream = nil
-	}
-	if c.stream == nil && len(secrets)+len(c.pipeline) > 0 {
-		c.stream = c.open(secrets)
+		c.stopWatching()
 	}
 	var changes chan watchEvent
-	if c.stream != nil {
-		changes = c.stream.changes
+	var refetch <-chan time.Time
+	if !c.job.Empty() {
+		if c.stream == nil {
+			c.stream = c.open(secrets)
+		}
+		// Each fetch also restarts the time for which the values may be used offline.
+		changes, refetch = c.stream.changes, time.After(min(refetchEvery, cmp.Or(c.offline/2, refetchEvery)))
 	}
 	var ended <-chan struct{}
 	if c.leases != nil {
@@ -54,16 +63,24 @@ func (c *Cluster) Await(ctx context.Context) error {
 			return context.Cause(ctx)
 		case <-ended:
 			return nil
+		case <-refetch:
+			return nil
 		case t := <-changes:
 			switch {
 			case t.err != nil:
-				c.stream.stop()
-				c.stream = nil
+				c.stopWatching()
 				return t.err
 			case c.affectsValues(t):
 				return nil
 			}
 		}
+	}
+}
+
+func (c *Cluster) stopWatching() {
+	if c.stream != nil {
+		c.stream.stop()
+		c.stream = nil
 	}
 }
 
@@ -74,9 +91,8 @@ func (c *Cluster) open(secrets []string) *stream {
 	for some := range slices.Chunk(secrets, watchSecrets) {
 		go s.read(ctx, c.cluster, client.WatchConfig{Secrets: some})
 	}
-	if c.pipeline != "" {
-		go s.read(ctx, c.cluster, client.WatchConfig{Pipeline: true})
-	}
+	// This watch also reports changes of the policies, so even a job without a pipeline needs it.
+	go s.read(ctx, c.cluster, client.WatchConfig{Pipeline: true})
 	return s
 }
 
@@ -110,14 +126,15 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 			return true // a pipeline has no version to compare, so assume that it changed since Fetch
 		}
 		for _, secret := range t.secrets {
-			if t.Current[secret] != c.have[secret] {
+			// A position has only the current version, so a pinned one may be gone.
+			if t.Current[secret] != c.have[secret] || c.pinned[secret] {
 				return true
 			}
 		}
 	case client.ChangePut, client.ChangePromoted:
 		return ours && t.Version != have
 	case client.ChangeDeleted, client.ChangeUndeleted, client.ChangeDestroyed:
-		return ours
+		return ours || c.pinned[t.Vault+"/"+t.Path]
 	case client.ChangePipeline:
 		return true
 	}

@@ -4,7 +4,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -12,8 +11,6 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/agent"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
@@ -77,7 +74,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		warn("hostile code could get the credentials of the upstreams: %v", exposed)
 	}
 	a, err := agent.New(agent.Options{
-		Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, IsUnavailable: isUnavailable,
+		Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID,
 		CA: conf.CA, Log: log, Environ: c.InheritedEnv(),
 	})
 	if err != nil {
@@ -147,19 +144,4 @@ func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 		list = append(list, map[string]string{"variable": row[0], "source": row[1]})
 	}
 	return s.ShowValue(list, t)
-}
-
-// isUnavailable reports whether err means that the cluster is unavailable, as opposed to having
-// denied the request.
-func isUnavailable(err error) bool {
-	e, ok := errors.AsType[*client.Error](err)
-	if !ok {
-		return false
-	}
-	switch e.Reason {
-	case client.ReasonUnreachable, client.ReasonTimeout, hizov1.ReasonSealed, hizov1.ReasonNotLeader,
-		hizov1.ReasonShutdown:
-		return true
-	}
-	return false
 }

@@ -2,12 +2,14 @@ package run
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -48,6 +50,10 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 	for _, f := range j.idTokens {
 		write := func(ctx context.Context) (time.Duration, error) {
 			token, ttl, err := inject.FetchIDToken(ctx, s.Client.IDTokens(), f.audience, j.wants.Execution)
+			if client.IsDenial(err) {
+				s.Client.DiscardToken(err)
+				return 0, errors.Join(err, dir.Remove(f.variable))
+			}
 			if err != nil {
 				return 0, err
 			}
@@ -65,7 +71,7 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 }
 
 // renew writes a new token whenever a third of the token's lifetime has passed. After a failure it
-// keeps the old token and retries at a shorter interval.
+// retries at a shorter interval. The old token stays in its file unless the failure is a denial.
 func (f idTokenFile) renew(
 	ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error),
 	note func(string, ...any),

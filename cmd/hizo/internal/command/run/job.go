@@ -2,6 +2,7 @@ package run
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -58,6 +59,15 @@ func (j *runJob) Live(name string) bool {
 
 // Update implements supervise.Job.
 func (j *runJob) Update(set *values.Set) error {
+	if set.Denied != nil {
+		var errs []error
+		for _, v := range j.vars {
+			if v.as == asFile {
+				errs = append(errs, j.dir.Remove(v.name))
+			}
+		}
+		return errors.Join(errs...)
+	}
 	for _, v := range j.vars {
 		if v.as != asFile {
 			continue

@@ -1,0 +1,81 @@
+"""A denial ends the use of a value, and an outage does not."""
+
+import gc
+import re
+import weakref
+
+import pytest
+
+import hizo
+from harness import PACKAGE, until
+from hizo._errors import from_reason, is_denial
+from hizo._logins import FIELDS, Logins
+from hizo.testing import Fake
+
+
+def test_every_reason_is_classified_as_in_go():
+    api = PACKAGE.parent
+    reasons = re.findall(
+        r'\s(Reason\w+) += "(\w+)"', (api / "hizov1/meta.go").read_text() + (api / "client/error.go").read_text()
+    )
+    outages = re.findall(r"Reason\w+", re.search(r"func IsOutage.*?\n}", (api / "client/denial.go").read_text(), re.DOTALL)[0])
+    assert len(reasons) > len(outages) > 0
+    for constant, reason in reasons:
+        assert is_denial(from_reason(reason, "")) == (constant not in outages), reason
+
+
+FORBID = 'forbid (principal == Hizo::Workload::"{job}", action == Hizo::Action::"inject", resource);'
+WATCH = 'permit (principal == Hizo::Workload::"{job}", action == Hizo::Action::"watch", resource);'
+REVOCATIONS = {  # with the command that restores access, if the login survives
+    "grant": ("pipeline env unset ml/{job} 'hizo://{secret}#*'", "pipeline env set ml/{job} 'hizo://{secret}#*'"),
+    "field": ("pipeline env unset ml/{job} 'hizo://{secret}#*'", "pipeline env set ml/{job} 'hizo://{secret}#*'"),
+    "identity": ("pipeline identity remove ml/{job} {job}", "pipeline identity add ml/{job} {job}"),
+    "policy": ("policy put {job} -", "policy delete {job} --yes"),
+    "deleted": ("secret delete {secret}", "secret undelete {secret} --version 1"),
+    "destroyed": ("secret destroy {secret} --version 1 --yes", ""),
+    "pipeline": ("pipeline delete ml/{job} --yes", ""),
+    "token": ("auth token revoke workload/{job}", ""),
+    "disabled": ("workload disable {job}", ""),
+}
+
+
+@pytest.mark.parametrize("revocation", REVOCATIONS)
+def test_a_denial_drops_the_value_until_the_next_grant(cluster, secret, job, transport, revocation):
+    revoke, restore = (command.format(job=job.name, secret=secret) for command in REVOCATIONS[revocation])
+    if revocation == "field":
+        cluster.hizo(f"pipeline env set {job.pipeline} 'LOGIN=hizo://{secret}#username'")
+    password = hizo.follow(f"{secret}#password")
+
+    def served():
+        try:
+            return password() == "one"
+        except (hizo.Denied, hizo.NotFound):
+            return False
+
+    def freed():
+        gc.collect()
+        return fields() is None
+
+    fields = weakref.ref(password.current())
+    cluster.hizo(revoke, (FORBID + WATCH).format(job=job.name))
+    until(lambda: not served(), "the denial")
+    until(freed)
+    if restore:
+        cluster.hizo(restore)
+        until(served)
+
+
+def test_a_denial_drains_pools_and_calls_no_callback():
+    class Pool:
+        def sweep(self):
+            if login.outdated:
+                login.end()
+
+    with Fake({"ml/db": {"username": "app", "password": "one"}}) as fake:
+        pool, logins, seen = Pool(), Logins("ml/db", FIELDS, "test"), []
+        hizo.follow("ml/db").on_change(seen.append)
+        logins.drain_with(pool.sweep)
+        _, login = logins.connect(lambda *_: None)
+        fake.deny("ml/db")
+        until(lambda: login._owner is None, "the connection is closed")
+        assert seen == []
