@@ -41,6 +41,7 @@ import (
 	"github.com/hizo/hizo/api/service/upstream"
 	"github.com/hizo/hizo/api/service/vault"
 	"github.com/hizo/hizo/api/service/watch"
+	core "github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/sink"
 )
@@ -49,6 +50,7 @@ import (
 type Node interface {
 	server.Node
 	cluster.Node
+	ReportServices(check func() *core.Services)
 }
 
 // Limits bound request sizes, request rates and the resources that clients may hold. Zero values
@@ -83,6 +85,23 @@ type Config struct {
 	Metrics prometheus.Registerer // nil disables metrics
 }
 
+// services describes this node's configuration and web certificate for its health report.
+func (c *Config) services() *core.Services {
+	s := &core.Services{Backups: c.Backups != nil, Web: c.Web != nil}
+	if c.Web == nil || c.Web.Certificate == nil {
+		s.WebServing = s.Web
+		return s
+	}
+	cert, err := c.Web.Certificate()
+	s.WebServing, s.WebReloadFailed = err == nil, c.Web.ReloadFailed != nil && c.Web.ReloadFailed()
+	if err == nil && cert.Leaf != nil {
+		now := time.Now() // browsers check the dates, so the node's configured clock does not matter
+		s.WebServing = !now.Before(cert.Leaf.NotBefore) && now.Before(cert.Leaf.NotAfter)
+		s.WebExpires = cert.Leaf.NotAfter.Unix()
+	}
+	return s
+}
+
 // Server is an API server with all services registered.
 type Server struct {
 	*server.Server
@@ -115,6 +134,11 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	if c.Web != nil {
 		redirectURL = c.Web.Origin + "/sso/callback"
 	}
+	singleSignOn := sso.New(sso.Config{
+		Gate: g, Limits: limits, Federation: env.Federation,
+		KnownNetworks: env.KnownNetworks, Clock: env.Clock, RedirectURL: redirectURL,
+	})
+	node.ReportServices(c.services)
 	s.audit = audit.New(audit.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Sinks: sinks})
 	s.watch = watch.New(watch.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Node: node})
 	s.audit.RegisterMetrics(c.Metrics)
@@ -143,7 +167,10 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	hizov1.RegisterLeaseServiceServer(r, leaseservice.New(leaseservice.Config{
 		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases,
 	}))
-	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{Gate: g, Logger: log, Node: node}))
+	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{
+		Gate: g, Logger: log, Node: node, Sinks: sinks, Backups: c.Backups, Federation: env.Federation,
+		ProbeSSO: singleSignOn.Probe,
+	}))
 	hizov1.RegisterPasskeyServiceServer(r, passkey.New(passkey.Config{Gate: g}))
 	hizov1.RegisterPipelineServiceServer(r, pipeline.New(pipeline.Config{Gate: g, Limits: limits, CA: node.Keys()}))
 	hizov1.RegisterPolicyServiceServer(r, policy.New(policy.Config{Gate: g, Limits: limits}))
@@ -154,10 +181,7 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 		Gate: g, Limits: limits, Federation: env.Federation,
 	}))
 	hizov1.RegisterSinkServiceServer(r, sinkservice.New(sinkservice.Config{Gate: g, Engine: sinks}))
-	hizov1.RegisterSSOServiceServer(r, sso.New(sso.Config{
-		Gate: g, Limits: limits, Federation: env.Federation,
-		KnownNetworks: env.KnownNetworks, Clock: env.Clock, RedirectURL: redirectURL,
-	}))
+	hizov1.RegisterSSOServiceServer(r, singleSignOn)
 	hizov1.RegisterUpstreamServiceServer(r, upstream.New(upstream.Config{
 		Gate: g, Limits: limits, Context: ctx, Node: node,
 	}))

@@ -97,6 +97,7 @@ var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
+		GetOverviewResponse.hidden StatusResponse.problems
 		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "GetSinksResponse.sinks GetSinksResponse.changes Sink.options",
 	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",

@@ -55,6 +55,7 @@ func TestMinority_Slow(t *testing.T) {
 					l.t.Errorf("%v: exit code %d: %s", args, r.code, r.err)
 				}
 			}
+			l.awaitStatus("cluster.no-leader", "node.unreachable:"+gone[0].name, "node.unreachable:"+gone[1].name)
 			if !left.running() {
 				l.t.Errorf("%s has ended:\n%s", left.name, tail(left.log(), 12))
 			}
@@ -62,6 +63,7 @@ func TestMinority_Slow(t *testing.T) {
 				n.start()
 			}
 			l.awaitUnsealed(l.nodes...)
+			l.awaitStatus()
 			got := l.must("", "secret", "get", "ml/kept", "--field", "f", "--version", "5")
 			if got != "value 4" {
 				l.t.Errorf("version 5, which was acknowledged, is %q", got)

@@ -72,6 +72,7 @@ func TestRecover_Slow(t *testing.T) {
 		}
 	}
 	l.awaitUnsealed(left)
+	l.awaitStatus("cluster.no-fault-tolerance")
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
 	}

@@ -20,7 +20,9 @@ func TestRestore_Slow(t *testing.T) {
 	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.must("", "rotation", "set", "ml/key", "--target", "generated", "--field", "key", "--every", "24h")
 	l.must("", "backup", "create")
+	l.awaitStatus()
 	files, err := filepath.Glob(l.path("backups", "*.hizobackup"))
 	if err != nil || len(files) != 1 {
 		t.Fatalf("backups: %q, %v", files, err)
@@ -59,6 +61,8 @@ func TestRestore_Slow(t *testing.T) {
 
 	n.start()
 	l.await(n.name+" is up, sealed", n.isSealed)
+	l.awaitStatus("cluster.sealed", "node.sealed:"+n.name, "node.unreachable:"+l.nodes[1].addr,
+		"node.unreachable:"+l.nodes[2].addr)
 	for i := range 2 {
 		if r := l.enter(n, l.share(i+1)); r.code != 0 {
 			t.Fatalf("share %d: %s", i+1, r.err)
@@ -72,6 +76,9 @@ func TestRestore_Slow(t *testing.T) {
 	})
 	l.rejected(l.hizo("", "whoami"), 2, "not logged in, or the login has ended")
 	write(t, l.path("admin.token"), login.Token, 0o600)
+	l.awaitStatus("cluster.no-fault-tolerance", "rotation.paused:ml/key")
+	l.must("", "rotation", "resume", "ml/key")
+	l.awaitStatus("cluster.no-fault-tolerance")
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
 	}

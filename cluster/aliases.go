@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"crypto/x509"
 	"iter"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/hizo/hizo/cluster/internal/keys"
 	"github.com/hizo/hizo/cluster/internal/membership"
 	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -37,6 +39,10 @@ type (
 
 	Lag         = membership.Lag
 	QuorumError = membership.QuorumError
+	Observation = membership.Observation
+
+	Report   = peerpb.Report
+	Services = peerpb.Services
 )
 
 // Errors that the methods of Node return. See the original declarations for documentation.
@@ -112,6 +118,9 @@ func OriginOf(cl fsm.Cluster) string { return checkpoint.OriginOf(cl) }
 
 // IsClientName reports whether s is a valid entry for Config.ClientNames.
 func IsClientName(s string) bool { return keys.IsClientName(s) }
+
+// ParseCertificate parses the first certificate of a PEM chain, such as fsm.Member.ClientCert.
+func ParseCertificate(chain []byte) (*x509.Certificate, error) { return keys.ParseCertificate(chain) }
 
 // NextKeyRotation returns the next scheduled rotation of k in Unix milliseconds, or 0 if k has no
 // schedule.

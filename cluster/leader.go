@@ -98,6 +98,7 @@ func (n *Node) lead(ctx context.Context) {
 	wg.Go(func() { n.checkpoints.RunLeaderTask(ctx, term) })
 	wg.Go(func() { n.runLevelTask(ctx, term) })
 	wg.Go(func() { n.runSealedLeaderTask(ctx) })
+	wg.Go(func() { n.runWebLeaderTask(ctx) })
 	wg.Go(func() { n.runPreferredLeaderTask(ctx, term) })
 	for _, task := range n.tasks {
 		n.replica.Background.Go(func() { task(ctx, n, term) })

@@ -57,6 +57,7 @@ type Node struct {
 	clock       *clock.Monitor
 	recovery    *recovery.Pending
 	preference  preference
+	self        selfCheck
 
 	servers []*grpc.Server
 	joins   *membership.JoinServer
@@ -130,7 +131,7 @@ func (n *Node) start() (err error) {
 	}
 	for _, loop := range []func(){
 		n.followState, n.followFiles, n.followLeadership, n.diskLoop, n.keys.RunUnsealLoop, n.keys.RunServingKeyLoop,
-		n.membership.RunAnnounceLoop, n.membership.RunLocateLoop, n.membership.Gossip.Run,
+		n.membership.RunAnnounceLoop, n.membership.RunLocateLoop, n.membership.Gossip.Run, n.selfCheckLoop,
 	} {
 		r.Background.Go(loop)
 	}

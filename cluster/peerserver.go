@@ -163,7 +163,8 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	// Look up the caller in the peer directory, not in the replicated state. A node that has just
 	// joined has no state yet when the leader calls it.
 	p, _ := s.n.cfg.Transport.PeerOf(ctx)
-	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
+	now, ok := s.n.cfg.Directory.ByKey(p.Key)
+	if !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
 	}
 	reply := &peerpb.StatusReply{
@@ -171,6 +172,9 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	}
 	reply.ServingKey = s.n.keys.Serving.Offer()
 	reply.Preferred = s.n.isPreferred()
+	if now.Raft {
+		reply.Report = s.n.report()
+	}
 	if req.GetBrief() {
 		return reply, nil
 	}

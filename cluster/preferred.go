@@ -116,6 +116,9 @@ func (n *Node) wantsLeadership(ctx context.Context, id string) bool {
 	if m, ok := n.store.Member(id); !ok || !replica.IsTrusted(m) || m.NonVoter || !n.membership.Health.Reachable(id) {
 		return false
 	}
+	if servesWeb(n.report()) && !servesWeb(n.membership.Observed(id).Report) {
+		return false // runWebLeaderTask would transfer leadership back
+	}
 	ctx, cancel := context.WithTimeout(ctx, preferredCallTimeout)
 	defer cancel()
 	reply, err := n.peers.Client(id).WantsLead(ctx, &peerpb.WantsLeadRequest{})

@@ -30,6 +30,9 @@ type Status struct {
 	ClockSkew time.Duration
 	Disk      DiskStatus
 	Members   []MemberStatus
+
+	Report    *Report // this node's own health
+	Accepting bool    // whether this node leads and accepts records; see Node.Leading
 }
 
 // MemberStatus is a member in the replicated state, and what this node knows about it.
@@ -38,11 +41,13 @@ type MemberStatus struct {
 	Voter             bool
 	HasShare          bool // whether the member has proven that it holds a current share of the root key
 	MissingFromGossip bool // this node runs the gossip protocol, and it does not show the member as alive
+	Missing           bool // this node knows no leader, and its last call to this voter failed
 
 	// The following fields are set only on the leader.
 	UnreachableFor time.Duration // 0 if the member is reachable or has not been polled yet
 	AppliedIndex   uint64        // Raft index that the member had applied when the leader last polled it
 	Behind         time.Duration // replication lag (see Lag); 0 if the member is caught up
+	Observation
 }
 
 // Status returns what this node knows. It makes no calls to other nodes.
@@ -53,6 +58,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.replica.Raft.LastIndex(),
 		Disk:      n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
 	}
+	s.Report, s.Accepting = n.report(), n.Leading()
 	cl, ok := n.store.Cluster()
 	if !ok {
 		return s
@@ -73,10 +79,12 @@ func (n *Node) Status() Status {
 	for _, m := range n.store.Members() {
 		one := MemberStatus{Member: m, Voter: voters[m.ID], HasShare: provers[m.ID]}
 		one.MissingFromGossip = m.ID != n.cfg.ID && n.membership.Gossip.IsMissing(m.ID)
+		one.Missing = s.Leader.ID == "" && n.self.isMissing(m.ID)
 		if m.ID == n.cfg.ID {
-			one.AppliedIndex = s.Applied
+			one.AppliedIndex, one.Report = s.Applied, s.Report
 		} else if seen, ok := n.membership.Health.Get(m.ID); ok && s.IsLeader {
 			now := time.Now()
+			one.Observation = n.membership.Observed(m.ID)
 			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.Applied, n.membership.Health.UnreachableFor(m.ID,
 				now), n.membership.Health.LagOf(m.ID, now)
 		}

@@ -239,7 +239,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Access": "MAC Enrolled KeyHolders Changed",
 		"Sink":   "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed",
 		"SinkConfirm": "MAC",
-		"Rotation":    "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
+		"Rotation":    "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt OneValue DryRunFailure DryRunAt Created Changed Reset",
 	}
 	domains := map[string]bool{}
 	for _, r := range []MACed{

@@ -108,6 +108,7 @@ var kinds = []Kind{
 	{Number: 126, Body: &RotationFail{}},
 	{Number: 127, Body: &RotationUse{}},
 	{Number: 128, Body: &RotationReset{}},
+	{Number: 129, Body: &RotationTested{}, Unaudited: true},
 
 	{Number: 130, Body: &ConsumerPut{}},
 	{Number: 131, Body: &ConsumerAck{}},

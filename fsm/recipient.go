@@ -92,8 +92,12 @@ func (r *Recipients) addStale(c Consumer, now int64) {
 }
 
 // promisedUntil returns the cluster time until which the secret's old value must stay valid after
-// the given rotation attempt. It returns 0 if no recipient of the old value declared an expiry.
-func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
+// the attempt in progress. It returns 0 if no recipient of the old value declared an expiry.
+func (r *Recipients) promisedUntil(rotation *Rotation) (until int64) {
+	if rotation.OneValue {
+		return 0 // the old value has already stopped working
+	}
+	a := &rotation.Attempt
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
 			// Cap the expiry at MaxLifetime after the new version became current. Only a wrong
@@ -123,7 +127,7 @@ func (s *Store) Recipients(vault, path string) Recipients {
 // LifetimeMargin. PromisedUntil returns 0 if no recipient declared an expiry.
 func (s *Store) PromisedUntil(r *Rotation) int64 {
 	given, _ := read[Recipients](s, objRecipients(r.Vault, r.Path))
-	return given.promisedUntil(&r.Attempt)
+	return given.promisedUntil(r)
 }
 
 func (b *Delivery) apply(t *tx) outcome { return b.deliver(t, len(t.cmd.Audits)) }
@@ -218,7 +222,7 @@ const namedRecipients = 3
 // followed by the principals that may still be using the value.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
-	until := given.promisedUntil(&r.Attempt)
+	until := given.promisedUntil(r)
 	if t.time < until {
 		return "", false
 	}

@@ -1,8 +1,10 @@
 package fsm
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -92,6 +94,22 @@ type Rotation struct {
 	Changed  uint64
 
 	Reset bool // the attempt skips the check that the current value works; see RotationReset
+
+	// OneValue means that the account holds one value, so that setting the new value invalidates
+	// the old one. The leader derives it from Target and Options.
+	OneValue bool
+
+	DryRunFailure string // why the last dry run failed; see RotationTested
+	DryRunAt      int64  // cluster time of that failure
+}
+
+// RotationOverdueAfter is how late a rotation must be to count as overdue. It is longer than normal
+// delays, such as a leader change or a server restart.
+const RotationOverdueAfter = 15 * time.Minute
+
+// Overdue reports whether a scheduled attempt should have started long before cluster time `now`.
+func (r *Rotation) Overdue(now int64) bool {
+	return !r.inProgress() && !r.Paused && r.NextRun > 0 && now-r.NextRun > millis(RotationOverdueAfter)
 }
 
 // Stuck reports whether a rotation attempt is in progress and its current step has failed. Writing
@@ -173,6 +191,15 @@ type RotationRun struct{ Vault, Path string }
 // RotationReset is like RotationRun, but the attempt does not verify that the current value works.
 // The result is CodeRotating if an attempt is in progress.
 type RotationReset struct{ Vault, Path string }
+
+// RotationTested records the result of a dry run. Failure is empty if the dry run passed. MAC is
+// that of the tested Rotation; if the settings have changed since, the result is CodeSuperseded.
+// New settings and a successful rotation clear the failure.
+type RotationTested struct {
+	Vault, Path string
+	MAC         []byte
+	Failure     string // never contains a secret value
+}
 
 // RotationBegin starts a rotation attempt and stores the new value as a pending version. Version
 // must be the path's next version number. This command and the rotation commands below are proposed
@@ -269,7 +296,7 @@ func (b *RotationSet) apply(t *tx) outcome {
 	}
 	r.Number, r.Attempt, r.Paused, r.Requested, r.Created = 0, RotationAttempt{}, false, false, t.time
 	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the new settings may fix the failure, so retry now
-	r.Reset = false
+	r.Reset, r.DryRunFailure, r.DryRunAt = false, "", 0
 	if have := find[Rotation](t, ObjRotation(r.Vault, r.Path)); have != nil {
 		r.Reset = have.Reset
 		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused,
@@ -348,6 +375,24 @@ func (b *RotationReset) apply(t *tx) outcome {
 	r.Reset = true
 	t.putRotation(&r)
 	return (*RotationRun)(b).apply(t)
+}
+
+func (b *RotationTested) apply(t *tx) outcome {
+	if len(b.Failure) > MaxRotationText || !utf8.ValidString(b.Failure) {
+		return reject(CodeInvalid)
+	}
+	name := ObjRotation(b.Vault, b.Path)
+	have := find[Rotation](t, name)
+	if have == nil || !bytes.Equal(have.MAC, b.MAC) {
+		return superseded(name)
+	}
+	r := *have
+	r.DryRunFailure, r.DryRunAt = "", 0
+	if b.Failure != "" {
+		r.DryRunFailure, r.DryRunAt = strings.Clone(b.Failure), t.time
+	}
+	t.putRotation(&r)
+	return done()
 }
 
 // endStuckAttempt is called when a user writes a version of a secret. It aborts the secret's
@@ -470,7 +515,7 @@ func (b *RotationStep) apply(t *tx) outcome {
 			detail = joinDetails(detail, out.note)
 		}
 		t.endAttempt(r, RotationRetired, detail)
-		r.Failure = ""
+		r.Failure, r.DryRunFailure, r.DryRunAt = "", "", 0
 		t.putRotation(r)
 		return out
 	case RotationAbandoned, RotationDropped:
@@ -490,7 +535,7 @@ func (t *tx) promote(r *Rotation) {
 	head.Previous, head.Current, head.Pending = head.Current, head.Pending, 0
 	head.Changed = t.index
 	t.put(name, &head)
-	r.Attempt.Promoted = t.time
+	r.Attempt.Promoted, r.DryRunFailure, r.DryRunAt = t.time, "", 0
 	t.promoteRecipients(r)
 	t.emit(Event{Kind: EventPromoted, Vault: r.Vault, Path: r.Path, Version: head.Current})
 }

@@ -124,7 +124,7 @@ e2e-tpm: deb ## Run docs/tpm.md on a simulated machine with a software TPM (root
 	deploy/systemd/tpm.sh
 
 e2e-runbooks: deb ## Run docs/runbooks on five simulated machines, and record the output in these pages (root)
-	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2
+	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2 python3
 	deploy/debian/next.sh
 	deploy/systemd/five.sh --record docs/runbooks/upgrade.md docs/runbooks/disaster-recovery.md
 

@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -84,6 +85,7 @@ type Gate struct {
 	throttle        *auditThrottle
 	knownNetworks   *limit.KnownNetworks
 	metrics         *metrics
+	lastForged      atomic.Int64
 	tracer          Tracer                    // may be nil
 	onAuthenticated func(ctx context.Context) // may be nil
 }

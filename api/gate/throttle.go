@@ -168,6 +168,10 @@ func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
+// LastForged returns when a call on this node last failed because a stored object was tampered
+// with, in Unix milliseconds. It returns 0 if none has since the node started.
+func (g *Gate) LastForged() int64 { return g.lastForged.Load() }
+
 // countForged counts a call that failed because a stored object was tampered with outside the
 // cluster. It ignores other errors.
 func (g *Gate) countForged(a *Attempt, err error) {
@@ -175,6 +179,7 @@ func (g *Gate) countForged(a *Attempt, err error) {
 		return
 	}
 	g.metrics.forgedRecords.Inc()
+	g.lastForged.Store(g.clock().UnixMilli())
 	k := countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailForged}
 	if a.Caller != nil {
 		k.principal, k.action = a.Caller.Name, actionAuthorize

@@ -6283,7 +6283,10 @@ type StatusResponse struct {
 	Warnings          []string               `protobuf:"bytes,19,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"` // feature level (protocol version) that all members have agreed to use
 	// this node's API address, for sending key shares; set only while the node is sealed
-	UnsealAddr    *string `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"`
+	UnsealAddr *string `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"`
+	// Problems of this node, and the voters that it cannot reach while it knows no leader. Unlike
+	// GetOverview, this needs no quorum. It is returned only to authenticated callers.
+	Problems      []*GetOverviewResponse_Item `protobuf:"bytes,22,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6463,6 +6466,13 @@ func (x *StatusResponse) GetUnsealAddr() string {
 		return *x.UnsealAddr
 	}
 	return ""
+}
+
+func (x *StatusResponse) GetProblems() []*GetOverviewResponse_Item {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type MembersRequest struct {
@@ -8898,7 +8908,7 @@ var File_hizov1_hizo_proto protoreflect.FileDescriptor
 
 const file_hizov1_hizo_proto_rawDesc = "" +
 	"\n" +
-	"\x11hizov1/hizo.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\x84\x01\n" +
+	"\x11hizov1/hizo.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\x1a\x15hizov1/overview.proto\"\x84\x01\n" +
 	"\fLoginRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
@@ -9494,7 +9504,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x17enrollment_expires_unix\x18\x05 \x01(\x03R\x15enrollmentExpiresUnix\x12\x14\n" +
 	"\x05trust\x18\x06 \x01(\tR\x05trust\x12\x1b\n" +
 	"\tlink_code\x18\a \x01(\tR\blinkCode\"\x0f\n" +
-	"\rStatusRequest\"\xa0\x05\n" +
+	"\rStatusRequest\"\xdf\x05\n" +
 	"\x0eStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -9523,7 +9533,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bwarnings\x18\x13 \x03(\tR\bwarnings\x12\x14\n" +
 	"\x05level\x18\x14 \x01(\rR\x05level\x12$\n" +
 	"\vunseal_addr\x18\x15 \x01(\tH\x00R\n" +
-	"unsealAddr\x88\x01\x01B\x0e\n" +
+	"unsealAddr\x88\x01\x01\x12=\n" +
+	"\bproblems\x18\x16 \x03(\v2!.hizo.v1.GetOverviewResponse.ItemR\bproblemsB\x0e\n" +
 	"\f_unseal_addr\"\x10\n" +
 	"\x0eMembersRequest\"\x8c\x01\n" +
 	"\x0fMembersResponse\x12)\n" +
@@ -9871,8 +9882,9 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*ListRolesResponse_Binding)(nil),       // 146: hizo.v1.ListRolesResponse.Binding
 	(*GetPermissionsResponse_Item)(nil),     // 147: hizo.v1.GetPermissionsResponse.Item
 	nil,                                     // 148: hizo.v1.AuditRecord.ClaimsEntry
-	(*WhoCanRequest)(nil),                   // 149: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 150: hizo.v1.WhoCanResponse
+	(*GetOverviewResponse_Item)(nil),        // 149: hizo.v1.GetOverviewResponse.Item
+	(*WhoCanRequest)(nil),                   // 150: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 151: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
 	123, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
@@ -9922,161 +9934,162 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	80,  // 44: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
 	83,  // 45: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
 	76,  // 46: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	99,  // 47: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	138, // 48: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	32,  // 49: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	36,  // 50: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 51: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 52: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 53: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 54: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 55: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 56: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
-	7,   // 57: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 58: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 59: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 60: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 61: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 62: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 63: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 64: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 65: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 66: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 67: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
-	27,  // 68: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	29,  // 69: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	31,  // 70: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	33,  // 71: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	33,  // 72: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	33,  // 73: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	34,  // 74: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	37,  // 75: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	48,  // 76: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	51,  // 77: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	53,  // 78: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	49,  // 79: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	54,  // 80: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	54,  // 81: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	56,  // 82: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	58,  // 83: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	51,  // 84: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	53,  // 85: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	59,  // 86: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	61,  // 87: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	63,  // 88: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	43,  // 89: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	46,  // 90: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	40,  // 91: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	42,  // 92: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	65,  // 93: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	67,  // 94: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	69,  // 95: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	70,  // 96: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	72,  // 97: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	149, // 98: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	73,  // 99: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	77,  // 100: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	78,  // 101: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	81,  // 102: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	84,  // 103: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	87,  // 104: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	89,  // 105: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	91,  // 106: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	93,  // 107: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	95,  // 108: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	97,  // 109: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	111, // 110: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	113, // 111: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	115, // 112: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	117, // 113: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	102, // 114: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	119, // 115: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	120, // 116: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	121, // 117: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	100, // 118: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	101, // 119: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	104, // 120: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	106, // 121: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	108, // 122: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	110, // 123: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 124: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 125: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 126: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 127: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 128: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 129: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 130: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 131: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 132: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 133: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 134: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 135: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 136: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 137: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 138: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 139: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 140: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
-	28,  // 141: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	30,  // 142: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	32,  // 143: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	39,  // 144: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	39,  // 145: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	39,  // 146: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 147: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	38,  // 148: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	50,  // 149: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	52,  // 150: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	50,  // 151: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	50,  // 152: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	55,  // 153: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	55,  // 154: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	57,  // 155: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	50,  // 156: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	52,  // 157: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	50,  // 158: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	60,  // 159: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	62,  // 160: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	64,  // 161: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	45,  // 162: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	47,  // 163: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	41,  // 164: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	50,  // 165: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	66,  // 166: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	68,  // 167: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	66,  // 168: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	71,  // 169: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	75,  // 170: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	150, // 171: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	74,  // 172: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	76,  // 173: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	79,  // 174: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	82,  // 175: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	85,  // 176: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	88,  // 177: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	90,  // 178: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	92,  // 179: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	94,  // 180: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	96,  // 181: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	98,  // 182: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	112, // 183: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	114, // 184: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	116, // 185: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	118, // 186: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	103, // 187: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	99,  // 188: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	99,  // 189: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	122, // 190: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	99,  // 191: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	99,  // 192: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	105, // 193: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	107, // 194: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	109, // 195: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	109, // 196: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	124, // [124:197] is the sub-list for method output_type
-	51,  // [51:124] is the sub-list for method input_type
-	51,  // [51:51] is the sub-list for extension type_name
-	51,  // [51:51] is the sub-list for extension extendee
-	0,   // [0:51] is the sub-list for field type_name
+	149, // 47: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
+	99,  // 48: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	138, // 49: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	32,  // 50: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	36,  // 51: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 52: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 53: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 54: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 55: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 56: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 57: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
+	7,   // 58: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 59: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 60: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 61: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 62: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 63: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 64: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 65: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 66: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 67: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 68: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	27,  // 69: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	29,  // 70: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	31,  // 71: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	33,  // 72: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	33,  // 73: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	33,  // 74: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	34,  // 75: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	37,  // 76: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	48,  // 77: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	51,  // 78: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	53,  // 79: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	49,  // 80: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	54,  // 81: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	54,  // 82: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	56,  // 83: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	58,  // 84: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	51,  // 85: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	53,  // 86: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	59,  // 87: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	61,  // 88: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	63,  // 89: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	43,  // 90: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	46,  // 91: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	40,  // 92: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	42,  // 93: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	65,  // 94: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	67,  // 95: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	69,  // 96: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	70,  // 97: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	72,  // 98: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	150, // 99: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	73,  // 100: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	77,  // 101: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	78,  // 102: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	81,  // 103: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	84,  // 104: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	87,  // 105: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	89,  // 106: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	91,  // 107: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	93,  // 108: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	95,  // 109: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	97,  // 110: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	111, // 111: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	113, // 112: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	115, // 113: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	117, // 114: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	102, // 115: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	119, // 116: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	120, // 117: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	121, // 118: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	100, // 119: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	101, // 120: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	104, // 121: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	106, // 122: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	108, // 123: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	110, // 124: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 125: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 126: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 127: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 128: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 129: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 130: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 131: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 132: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 133: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 134: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 135: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 136: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 137: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 138: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 139: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 140: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 141: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	28,  // 142: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	30,  // 143: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	32,  // 144: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	39,  // 145: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	39,  // 146: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	39,  // 147: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 148: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	38,  // 149: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	50,  // 150: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	52,  // 151: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	50,  // 152: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	50,  // 153: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	55,  // 154: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	55,  // 155: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	57,  // 156: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	50,  // 157: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	52,  // 158: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	50,  // 159: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	60,  // 160: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	62,  // 161: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	64,  // 162: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	45,  // 163: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	47,  // 164: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	41,  // 165: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	50,  // 166: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	66,  // 167: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	68,  // 168: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	66,  // 169: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	71,  // 170: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	75,  // 171: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	151, // 172: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	74,  // 173: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	76,  // 174: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	79,  // 175: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	82,  // 176: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	85,  // 177: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	88,  // 178: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	90,  // 179: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	92,  // 180: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	94,  // 181: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	96,  // 182: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	98,  // 183: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	112, // 184: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	114, // 185: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	116, // 186: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	118, // 187: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	103, // 188: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	99,  // 189: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	99,  // 190: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	122, // 191: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	99,  // 192: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	99,  // 193: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	105, // 194: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	107, // 195: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	109, // 196: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	109, // 197: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	125, // [125:198] is the sub-list for method output_type
+	52,  // [52:125] is the sub-list for method input_type
+	52,  // [52:52] is the sub-list for extension type_name
+	52,  // [52:52] is the sub-list for extension extendee
+	0,   // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -10085,6 +10098,7 @@ func file_hizov1_hizo_proto_init() {
 		return
 	}
 	file_hizov1_access_proto_init()
+	file_hizov1_overview_proto_init()
 	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}

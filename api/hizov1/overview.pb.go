@@ -65,8 +65,9 @@ type GetOverviewResponse struct {
 	state         protoimpl.MessageState      `protogen:"open.v1"`
 	Items         []*GetOverviewResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`             // at most 20 of each kind
 	Omitted       uint32                      `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`        // lower bound on the number of items omitted
-	Checked       []string                    `protobuf:"bytes,3,rep,name=checked,proto3" json:"checked,omitempty"`         // the kinds of items that were checked; only those that the caller may see
-	Unavailable   []string                    `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"` // the kinds of items that could not be checked because of an error
+	Checked       []string                    `protobuf:"bytes,3,rep,name=checked,proto3" json:"checked,omitempty"`         // topics that were checked completely
+	Unavailable   []string                    `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"` // topics that could not be checked completely at this moment
+	Hidden        []string                    `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`           // topics that the caller is not allowed to see completely
 	TimeUnix      int64                       `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -126,6 +127,13 @@ func (x *GetOverviewResponse) GetChecked() []string {
 func (x *GetOverviewResponse) GetUnavailable() []string {
 	if x != nil {
 		return x.Unavailable
+	}
+	return nil
+}
+
+func (x *GetOverviewResponse) GetHidden() []string {
+	if x != nil {
+		return x.Hidden
 	}
 	return nil
 }
@@ -262,9 +270,10 @@ func (x *FindResponse) GetClosedVaults() []string {
 
 type GetOverviewResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // rotation, lease, pipeline, node, shares, backup, sink or denials
-	// Name of the affected object: a secret, a pipeline, a node, or a pending change to an audit
-	// sink. If kind is "lease" or "denials", it names a user or workload. It may be empty.
+	// Stable name of the condition, as TOPIC.CONDITION, such as "node.unreachable". docs/status.md
+	// lists all kinds.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The affected node or object. It is empty if the condition concerns the whole cluster.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Text          string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`                             // human-readable description
 	SinceUnix     int64  `protobuf:"varint,4,opt,name=since_unix,json=sinceUnix,proto3" json:"since_unix,omitempty"` // 0: unknown
@@ -403,12 +412,13 @@ var File_hizov1_overview_proto protoreflect.FileDescriptor
 const file_hizov1_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x15hizov1/overview.proto\x12\ahizo.v1\"\x14\n" +
-	"\x12GetOverviewRequest\"\xd9\x02\n" +
+	"\x12GetOverviewRequest\"\xf1\x02\n" +
 	"\x13GetOverviewResponse\x127\n" +
 	"\x05items\x18\x01 \x03(\v2!.hizo.v1.GetOverviewResponse.ItemR\x05items\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\rR\aomitted\x12\x18\n" +
 	"\achecked\x18\x03 \x03(\tR\achecked\x12 \n" +
-	"\vunavailable\x18\x04 \x03(\tR\vunavailable\x12\x1b\n" +
+	"\vunavailable\x18\x04 \x03(\tR\vunavailable\x12\x16\n" +
+	"\x06hidden\x18\x06 \x03(\tR\x06hidden\x12\x1b\n" +
 	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\x1a\x95\x01\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +

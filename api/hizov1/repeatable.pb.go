@@ -4,6 +4,8 @@ package hizov1
 
 var repeatable = map[string]bool{
 	BackupService_ListBackups_FullMethodName:         true,
+	OverviewService_GetOverview_FullMethodName:       true,
+	OverviewService_Find_FullMethodName:              true,
 	AuthService_Login_FullMethodName:                 true,
 	AuthService_LoginCertificate_FullMethodName:      true,
 	AuthService_LoginSPIFFE_FullMethodName:           true,
@@ -52,8 +54,6 @@ var repeatable = map[string]bool{
 	LeaseService_Get_FullMethodName:                  true,
 	LeaseService_List_FullMethodName:                 true,
 	LeaseService_ListFailed_FullMethodName:           true,
-	OverviewService_GetOverview_FullMethodName:       true,
-	OverviewService_Find_FullMethodName:              true,
 	PasskeyService_Session_FullMethodName:            true,
 	PasskeyService_GetLink_FullMethodName:            true,
 	PasskeyService_GetPasskeys_FullMethodName:        true,

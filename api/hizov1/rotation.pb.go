@@ -733,8 +733,13 @@ type Rotation struct {
 	Lagging []*LaggingConsumer `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`
 	// number of processes omitted from `lagging`; ListConsumers returns all of them
 	LaggingOmitted uint32 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The account holds one value, so the old value stops working when the new one is set. There is
+	// then no grace period, except to delay the revocations of revoke_issued.
+	OneValue      bool   `protobuf:"varint,50,opt,name=one_value,json=oneValue,proto3" json:"one_value,omitempty"`
+	DryRunFailure string `protobuf:"bytes,51,opt,name=dry_run_failure,json=dryRunFailure,proto3" json:"dry_run_failure,omitempty"` // why the last dry run failed; empty after a successful dry run or rotation
+	Overdue       bool   `protobuf:"varint,52,opt,name=overdue,proto3" json:"overdue,omitempty"`                                   // the next attempt should have started more than 15 minutes ago
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Rotation) Reset() {
@@ -996,6 +1001,27 @@ func (x *Rotation) GetLaggingOmitted() uint32 {
 		return x.LaggingOmitted
 	}
 	return 0
+}
+
+func (x *Rotation) GetOneValue() bool {
+	if x != nil {
+		return x.OneValue
+	}
+	return false
+}
+
+func (x *Rotation) GetDryRunFailure() string {
+	if x != nil {
+		return x.DryRunFailure
+	}
+	return ""
+}
+
+func (x *Rotation) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
 }
 
 // Recipient is a principal that received a secret value, but has not registered a consumer (a
@@ -1456,7 +1482,7 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"gap_millis\x18\x02 \x01(\x03R\tgapMillis\"=\n" +
 	"\x0fRotationFinding\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\tR\x06result\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\x90\t\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xef\t\n" +
 	"\bRotation\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1496,7 +1522,10 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"failedUnix\x12&\n" +
 	"\x0fserver_may_have\x18( \x03(\rR\rserverMayHave\x122\n" +
 	"\alagging\x18\x1d \x03(\v2\x18.hizo.v1.LaggingConsumerR\alagging\x12'\n" +
-	"\x0flagging_omitted\x18\x1e \x01(\rR\x0elaggingOmitted\x1a:\n" +
+	"\x0flagging_omitted\x18\x1e \x01(\rR\x0elaggingOmitted\x12\x1b\n" +
+	"\tone_value\x182 \x01(\bR\boneValue\x12&\n" +
+	"\x0fdry_run_failure\x183 \x01(\tR\rdryRunFailure\x12\x18\n" +
+	"\aoverdue\x184 \x01(\bR\aoverdue\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +

@@ -12,7 +12,7 @@ const countInterval = 10 * time.Second
 
 // overdueAfter is how late a secret rotation, or one of its steps, must be to count as overdue. It
 // is long enough that normal delays, such as a leader change or a server restart, do not count.
-const overdueAfter = 15 * time.Minute
+const overdueAfter = fsm.RotationOverdueAfter
 
 // stateCounts are the metrics that need a scan of the state.
 type stateCounts struct {

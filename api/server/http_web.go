@@ -33,6 +33,9 @@ type WebConfig struct {
 	// Certificate is called for each TLS handshake. If it is nil, the port serves plain HTTP, to
 	// loopback clients only.
 	Certificate func() (*tls.Certificate, error)
+	// ReloadFailed reports whether the last call of Certificate could not use the certificate's
+	// file. It may be nil.
+	ReloadFailed func() bool
 	// Handler returns the HTTP handler for all paths of the web UI. Requests reach that handler
 	// after admission control, with their bodies already in memory.
 	//

@@ -135,6 +135,9 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 func (r *request) noQuorumAdvice() string {
 	text := "If this persists, quorum is lost: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
 	status, _ := hizov1.NewClusterServiceClient(r.conn).Status(r.ctx, &hizov1.StatusRequest{})
+	for _, problem := range status.GetProblems() {
+		text += " Node " + problem.GetName() + ": " + problem.GetText()
+	}
 	for _, warning := range status.GetWarnings() {
 		text += " Warning: " + warning + "."
 	}

@@ -2,6 +2,7 @@ package web
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
 )
@@ -14,17 +15,9 @@ func (h *handler) nowRoutes() {
 // nowPipelines is the number of pipelines that the start screen lists.
 const nowPipelines = 12
 
-// nowTopics maps each kind of item in hizov1.GetOverviewResponse to its display name.
-var nowTopics = map[string]string{
-	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines",
-	"shares": "key holders' shares",
-	"backup": "backups", "sink": "audit sinks", "denials": "denials",
-}
-
 type nowView struct {
 	*hizov1.GetOverviewResponse
-	Lines  []nowLine
-	Topics []string
+	Lines []nowLine
 	// time of the overview in Unix seconds; rounded down to the minute to avoid needless live
 	// updates
 	Looked      int64
@@ -47,9 +40,6 @@ func loadNow(r *request) (page, error) {
 	for _, item := range now.Items {
 		view.Lines = append(view.Lines, nowLineOf(item))
 	}
-	for _, kind := range now.Checked {
-		view.Topics = append(view.Topics, nowTopics[kind])
-	}
 	if !r.live && slices.Contains(now.Checked, "pipeline") {
 		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx,
 			&hizov1.ListPipelinesRequest{Limit: nowPipelines})
@@ -58,7 +48,7 @@ func loadNow(r *request) (page, error) {
 }
 
 func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
-	switch item.Kind {
+	switch topic := hizov1.Condition(item.Kind).Topic(); topic {
 	case "rotation":
 		return nowLine{item, item.Name, link("/secret", "name", item.Name) + "#rotation"}
 	case "pipeline":
@@ -67,12 +57,13 @@ func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
 		return nowLine{item, "Denials of " + item.Name, link("/log", "principal", item.Name, "show", "denied")}
 	case "node":
 		return nowLine{item, "Node " + item.Name, "/cluster"}
+	case "cluster":
+		return nowLine{item, "Cluster", "/cluster"}
 	case "backup":
-		return nowLine{item, "Backups", "/cluster"}
+		return nowLine{item, strings.TrimSpace("Backups " + item.Name), "/cluster"}
 	case "lease":
 		return nowLine{item, "Lease of " + item.Name, ""}
-	case "shares":
-		return nowLine{item, "Key holders' shares", ""}
+	default:
+		return nowLine{item, strings.TrimSpace(strings.ToUpper(topic[:1]) + topic[1:] + " " + item.Name), ""}
 	}
-	return nowLine{item, "Change " + item.Name, ""}
 }

@@ -91,6 +91,9 @@ func (r *request) fail(err error) {
 	case isTransient(err) && r.h.screens[r.URL.Path].load != nil:
 		r.w.Header().Set("Refresh", "2")
 		advice = "This page tries again by itself."
+		if r.URL.Path == "/" {
+			advice += " " + r.noQuorumAdvice()
+		}
 	case r.Method == http.MethodPost && code == http.StatusBadRequest:
 		advice = "Go back to the form and correct it."
 	}

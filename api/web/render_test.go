@@ -21,7 +21,7 @@ func TestCommandsHaveNoControlCharacters(t *testing.T) {
 }
 
 func TestTargetsCannotShowCommandsOnNow(t *testing.T) {
-	line := nowLineOf(&hizov1.GetOverviewResponse_Item{Kind: "rotation", Text: "The rotation fails: run `this`"})
+	line := nowLineOf(&hizov1.GetOverviewResponse_Item{Kind: "rotation.failing", Text: "The rotation fails: run `this`"})
 	got, err := (&handler{templates: parseTemplates()}).render("now", nowView{
 		GetOverviewResponse: &hizov1.GetOverviewResponse{}, Lines: []nowLine{line},
 	})

@@ -76,8 +76,9 @@ type StatusReply struct {
 	Deals   []uint64               `protobuf:"varint,3,rep,packed,name=deals,proto3" json:"deals,omitempty"`             // identifies each deal (set of Shamir shares) from which the node holds a share
 	DiskLow bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"` // the node has too little disk space to lead
 	// the node's public key (PKIX) for TLS with clients; the leader issues a certificate for it
-	ServingKey    []byte `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"`
-	Preferred     bool   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"` // the node is currently a preferred leader (see Config.PreferredLeader)
+	ServingKey    []byte  `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"`
+	Preferred     bool    `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"` // the node is currently a preferred leader (see Config.PreferredLeader)
+	Report        *Report `protobuf:"bytes,20,opt,name=report,proto3" json:"report,omitempty"`       // set only if the caller is approved and not quarantined
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -154,6 +155,184 @@ func (x *StatusReply) GetPreferred() bool {
 	return false
 }
 
+func (x *StatusReply) GetReport() *Report {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+// Report is what a node knows about its own health. It has no text fields, so a member cannot put
+// text into what operators read.
+type Report struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Time            int64                  `protobuf:"varint,1,opt,name=time,proto3" json:"time,omitempty"` // the node's clock in Unix milliseconds; unsigned, so only for display
+	Sealed          bool                   `protobuf:"varint,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	SealFailing     bool                   `protobuf:"varint,3,opt,name=seal_failing,json=sealFailing,proto3" json:"seal_failing,omitempty"`             // the seal has failed two health checks in a row
+	DiskLow         bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`                         // free space is below the reserve
+	DiskFull        bool                   `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`                      // the node appends no commands to its log
+	SnapshotOverdue bool                   `protobuf:"varint,6,opt,name=snapshot_overdue,json=snapshotOverdue,proto3" json:"snapshot_overdue,omitempty"` // the log has grown far beyond the size at which a snapshot is due
+	Services        *Services              `protobuf:"bytes,7,opt,name=services,proto3" json:"services,omitempty"`                                       // unset until the node's API server has started
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Report) Reset() {
+	*x = Report{}
+	mi := &file_peerpb_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Report) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Report) ProtoMessage() {}
+
+func (x *Report) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Report.ProtoReflect.Descriptor instead.
+func (*Report) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Report) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *Report) GetSealed() bool {
+	if x != nil {
+		return x.Sealed
+	}
+	return false
+}
+
+func (x *Report) GetSealFailing() bool {
+	if x != nil {
+		return x.SealFailing
+	}
+	return false
+}
+
+func (x *Report) GetDiskLow() bool {
+	if x != nil {
+		return x.DiskLow
+	}
+	return false
+}
+
+func (x *Report) GetDiskFull() bool {
+	if x != nil {
+		return x.DiskFull
+	}
+	return false
+}
+
+func (x *Report) GetSnapshotOverdue() bool {
+	if x != nil {
+		return x.SnapshotOverdue
+	}
+	return false
+}
+
+func (x *Report) GetServices() *Services {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+// Services describes the parts of a node that depend on its own configuration and files.
+type Services struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Backups         bool                   `protobuf:"varint,1,opt,name=backups,proto3" json:"backups,omitempty"`                                          // a backup destination is configured
+	Web             bool                   `protobuf:"varint,2,opt,name=web,proto3" json:"web,omitempty"`                                                  // the web UI is configured
+	WebServing      bool                   `protobuf:"varint,3,opt,name=web_serving,json=webServing,proto3" json:"web_serving,omitempty"`                  // the web UI is configured, and has a valid certificate if it needs one
+	WebReloadFailed bool                   `protobuf:"varint,4,opt,name=web_reload_failed,json=webReloadFailed,proto3" json:"web_reload_failed,omitempty"` // the certificate file is unusable; an earlier one may still be in memory
+	WebExpires      int64                  `protobuf:"varint,5,opt,name=web_expires,json=webExpires,proto3" json:"web_expires,omitempty"`                  // expiry of the web certificate in Unix seconds; 0 if there is none
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Services) Reset() {
+	*x = Services{}
+	mi := &file_peerpb_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Services) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Services) ProtoMessage() {}
+
+func (x *Services) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Services.ProtoReflect.Descriptor instead.
+func (*Services) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Services) GetBackups() bool {
+	if x != nil {
+		return x.Backups
+	}
+	return false
+}
+
+func (x *Services) GetWeb() bool {
+	if x != nil {
+		return x.Web
+	}
+	return false
+}
+
+func (x *Services) GetWebServing() bool {
+	if x != nil {
+		return x.WebServing
+	}
+	return false
+}
+
+func (x *Services) GetWebReloadFailed() bool {
+	if x != nil {
+		return x.WebReloadFailed
+	}
+	return false
+}
+
+func (x *Services) GetWebExpires() int64 {
+	if x != nil {
+		return x.WebExpires
+	}
+	return 0
+}
+
 type WantsLeadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -162,7 +341,7 @@ type WantsLeadRequest struct {
 
 func (x *WantsLeadRequest) Reset() {
 	*x = WantsLeadRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[2]
+	mi := &file_peerpb_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -174,7 +353,7 @@ func (x *WantsLeadRequest) String() string {
 func (*WantsLeadRequest) ProtoMessage() {}
 
 func (x *WantsLeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[2]
+	mi := &file_peerpb_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -187,7 +366,7 @@ func (x *WantsLeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WantsLeadRequest.ProtoReflect.Descriptor instead.
 func (*WantsLeadRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{2}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{4}
 }
 
 type WantsLeadReply struct {
@@ -199,7 +378,7 @@ type WantsLeadReply struct {
 
 func (x *WantsLeadReply) Reset() {
 	*x = WantsLeadReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[3]
+	mi := &file_peerpb_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -211,7 +390,7 @@ func (x *WantsLeadReply) String() string {
 func (*WantsLeadReply) ProtoMessage() {}
 
 func (x *WantsLeadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[3]
+	mi := &file_peerpb_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -224,7 +403,7 @@ func (x *WantsLeadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WantsLeadReply.ProtoReflect.Descriptor instead.
 func (*WantsLeadReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{3}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WantsLeadReply) GetWants() bool {
@@ -242,7 +421,7 @@ type KeepLeadRequest struct {
 
 func (x *KeepLeadRequest) Reset() {
 	*x = KeepLeadRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[4]
+	mi := &file_peerpb_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -254,7 +433,7 @@ func (x *KeepLeadRequest) String() string {
 func (*KeepLeadRequest) ProtoMessage() {}
 
 func (x *KeepLeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[4]
+	mi := &file_peerpb_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -267,7 +446,7 @@ func (x *KeepLeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLeadRequest.ProtoReflect.Descriptor instead.
 func (*KeepLeadRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{4}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{6}
 }
 
 type KeepLeadReply struct {
@@ -278,7 +457,7 @@ type KeepLeadReply struct {
 
 func (x *KeepLeadReply) Reset() {
 	*x = KeepLeadReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[5]
+	mi := &file_peerpb_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -290,7 +469,7 @@ func (x *KeepLeadReply) String() string {
 func (*KeepLeadReply) ProtoMessage() {}
 
 func (x *KeepLeadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[5]
+	mi := &file_peerpb_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -303,7 +482,7 @@ func (x *KeepLeadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLeadReply.ProtoReflect.Descriptor instead.
 func (*KeepLeadReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{5}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{7}
 }
 
 type ClockRequest struct {
@@ -317,7 +496,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[6]
+	mi := &file_peerpb_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -329,7 +508,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[6]
+	mi := &file_peerpb_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -342,7 +521,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{6}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClockRequest) GetState() []byte {
@@ -363,7 +542,7 @@ type ClockReply struct {
 
 func (x *ClockReply) Reset() {
 	*x = ClockReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[7]
+	mi := &file_peerpb_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -375,7 +554,7 @@ func (x *ClockReply) String() string {
 func (*ClockReply) ProtoMessage() {}
 
 func (x *ClockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[7]
+	mi := &file_peerpb_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -388,7 +567,7 @@ func (x *ClockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockReply.ProtoReflect.Descriptor instead.
 func (*ClockReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{7}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClockReply) GetTime() int64 {
@@ -416,7 +595,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[8]
+	mi := &file_peerpb_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +607,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[8]
+	mi := &file_peerpb_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +620,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{8}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AnnounceRequest) GetPeerAddr() string {
@@ -474,7 +653,7 @@ type AnnounceReply struct {
 
 func (x *AnnounceReply) Reset() {
 	*x = AnnounceReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[9]
+	mi := &file_peerpb_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -486,7 +665,7 @@ func (x *AnnounceReply) String() string {
 func (*AnnounceReply) ProtoMessage() {}
 
 func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[9]
+	mi := &file_peerpb_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -499,7 +678,7 @@ func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceReply.ProtoReflect.Descriptor instead.
 func (*AnnounceReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{9}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AnnounceReply) GetLeader() string {
@@ -518,7 +697,7 @@ type ForwardRequest struct {
 
 func (x *ForwardRequest) Reset() {
 	*x = ForwardRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[10]
+	mi := &file_peerpb_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +709,7 @@ func (x *ForwardRequest) String() string {
 func (*ForwardRequest) ProtoMessage() {}
 
 func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[10]
+	mi := &file_peerpb_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +722,7 @@ func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardRequest.ProtoReflect.Descriptor instead.
 func (*ForwardRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{10}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ForwardRequest) GetCommand() []byte {
@@ -565,7 +744,7 @@ type ForwardReply struct {
 
 func (x *ForwardReply) Reset() {
 	*x = ForwardReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[11]
+	mi := &file_peerpb_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +756,7 @@ func (x *ForwardReply) String() string {
 func (*ForwardReply) ProtoMessage() {}
 
 func (x *ForwardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[11]
+	mi := &file_peerpb_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +769,7 @@ func (x *ForwardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardReply.ProtoReflect.Descriptor instead.
 func (*ForwardReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{11}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ForwardReply) GetCode() uint32 {
@@ -631,7 +810,7 @@ type ShareRequest struct {
 
 func (x *ShareRequest) Reset() {
 	*x = ShareRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[12]
+	mi := &file_peerpb_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +822,7 @@ func (x *ShareRequest) String() string {
 func (*ShareRequest) ProtoMessage() {}
 
 func (x *ShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[12]
+	mi := &file_peerpb_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +835,7 @@ func (x *ShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
 func (*ShareRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{12}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ShareRequest) GetDeal() uint64 {
@@ -682,7 +861,7 @@ type ShareReply struct {
 
 func (x *ShareReply) Reset() {
 	*x = ShareReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[13]
+	mi := &file_peerpb_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +873,7 @@ func (x *ShareReply) String() string {
 func (*ShareReply) ProtoMessage() {}
 
 func (x *ShareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[13]
+	mi := &file_peerpb_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +886,7 @@ func (x *ShareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareReply.ProtoReflect.Descriptor instead.
 func (*ShareReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{13}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ShareReply) GetSealed() []byte {
@@ -725,7 +904,7 @@ type CallKeyRequest struct {
 
 func (x *CallKeyRequest) Reset() {
 	*x = CallKeyRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[14]
+	mi := &file_peerpb_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +916,7 @@ func (x *CallKeyRequest) String() string {
 func (*CallKeyRequest) ProtoMessage() {}
 
 func (x *CallKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[14]
+	mi := &file_peerpb_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +929,7 @@ func (x *CallKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallKeyRequest.ProtoReflect.Descriptor instead.
 func (*CallKeyRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{14}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
 }
 
 type CallKeyReply struct {
@@ -763,7 +942,7 @@ type CallKeyReply struct {
 
 func (x *CallKeyReply) Reset() {
 	*x = CallKeyReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[15]
+	mi := &file_peerpb_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +954,7 @@ func (x *CallKeyReply) String() string {
 func (*CallKeyReply) ProtoMessage() {}
 
 func (x *CallKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[15]
+	mi := &file_peerpb_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +967,7 @@ func (x *CallKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallKeyReply.ProtoReflect.Descriptor instead.
 func (*CallKeyReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{15}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CallKeyReply) GetId() []byte {
@@ -817,7 +996,7 @@ type StoreShareRequest struct {
 
 func (x *StoreShareRequest) Reset() {
 	*x = StoreShareRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +1008,7 @@ func (x *StoreShareRequest) String() string {
 func (*StoreShareRequest) ProtoMessage() {}
 
 func (x *StoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +1021,7 @@ func (x *StoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreShareRequest.ProtoReflect.Descriptor instead.
 func (*StoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StoreShareRequest) GetDeal() uint64 {
@@ -882,7 +1061,7 @@ type StoreShareReply struct {
 
 func (x *StoreShareReply) Reset() {
 	*x = StoreShareReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1073,7 @@ func (x *StoreShareReply) String() string {
 func (*StoreShareReply) ProtoMessage() {}
 
 func (x *StoreShareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1086,7 @@ func (x *StoreShareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreShareReply.ProtoReflect.Descriptor instead.
 func (*StoreShareReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StoreShareReply) GetProof() []byte {
@@ -930,7 +1109,7 @@ type TakeRootRequest struct {
 
 func (x *TakeRootRequest) Reset() {
 	*x = TakeRootRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1121,7 @@ func (x *TakeRootRequest) String() string {
 func (*TakeRootRequest) ProtoMessage() {}
 
 func (x *TakeRootRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1134,7 @@ func (x *TakeRootRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeRootRequest.ProtoReflect.Descriptor instead.
 func (*TakeRootRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TakeRootRequest) GetCallKey() []byte {
@@ -987,7 +1166,7 @@ type TakeRootReply struct {
 
 func (x *TakeRootReply) Reset() {
 	*x = TakeRootReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -999,7 +1178,7 @@ func (x *TakeRootReply) String() string {
 func (*TakeRootReply) ProtoMessage() {}
 
 func (x *TakeRootReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1012,7 +1191,7 @@ func (x *TakeRootReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeRootReply.ProtoReflect.Descriptor instead.
 func (*TakeRootReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{21}
 }
 
 type CertifyRequest struct {
@@ -1024,7 +1203,7 @@ type CertifyRequest struct {
 
 func (x *CertifyRequest) Reset() {
 	*x = CertifyRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1215,7 @@ func (x *CertifyRequest) String() string {
 func (*CertifyRequest) ProtoMessage() {}
 
 func (x *CertifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1228,7 @@ func (x *CertifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifyRequest.ProtoReflect.Descriptor instead.
 func (*CertifyRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CertifyRequest) GetNonce() []byte {
@@ -1072,7 +1251,7 @@ type CertifyReply struct {
 
 func (x *CertifyReply) Reset() {
 	*x = CertifyReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[21]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1263,7 @@ func (x *CertifyReply) String() string {
 func (*CertifyReply) ProtoMessage() {}
 
 func (x *CertifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[21]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1276,7 @@ func (x *CertifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifyReply.ProtoReflect.Descriptor instead.
 func (*CertifyReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{21}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CertifyReply) GetCertificate() []byte {
@@ -1139,7 +1318,7 @@ type CertifiedKey struct {
 
 func (x *CertifiedKey) Reset() {
 	*x = CertifiedKey{}
-	mi := &file_peerpb_peer_proto_msgTypes[22]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1151,7 +1330,7 @@ func (x *CertifiedKey) String() string {
 func (*CertifiedKey) ProtoMessage() {}
 
 func (x *CertifiedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[22]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1164,7 +1343,7 @@ func (x *CertifiedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifiedKey.ProtoReflect.Descriptor instead.
 func (*CertifiedKey) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{22}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CertifiedKey) GetPublic() []byte {
@@ -1199,7 +1378,7 @@ type ActivateRequest struct {
 
 func (x *ActivateRequest) Reset() {
 	*x = ActivateRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[23]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1390,7 @@ func (x *ActivateRequest) String() string {
 func (*ActivateRequest) ProtoMessage() {}
 
 func (x *ActivateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[23]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1403,7 @@ func (x *ActivateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateRequest.ProtoReflect.Descriptor instead.
 func (*ActivateRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{23}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ActivateRequest) GetBlob() []byte {
@@ -1250,7 +1429,7 @@ type ActivateReply struct {
 
 func (x *ActivateReply) Reset() {
 	*x = ActivateReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[24]
+	mi := &file_peerpb_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1441,7 @@ func (x *ActivateReply) String() string {
 func (*ActivateReply) ProtoMessage() {}
 
 func (x *ActivateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[24]
+	mi := &file_peerpb_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1454,7 @@ func (x *ActivateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateReply.ProtoReflect.Descriptor instead.
 func (*ActivateReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{24}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ActivateReply) GetSecret() []byte {
@@ -1297,7 +1476,7 @@ type SignCheckpointRequest struct {
 
 func (x *SignCheckpointRequest) Reset() {
 	*x = SignCheckpointRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[25]
+	mi := &file_peerpb_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1309,7 +1488,7 @@ func (x *SignCheckpointRequest) String() string {
 func (*SignCheckpointRequest) ProtoMessage() {}
 
 func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[25]
+	mi := &file_peerpb_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1322,7 +1501,7 @@ func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointRequest.ProtoReflect.Descriptor instead.
 func (*SignCheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{25}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SignCheckpointRequest) GetOrigin() string {
@@ -1362,7 +1541,7 @@ type SignCheckpointReply struct {
 
 func (x *SignCheckpointReply) Reset() {
 	*x = SignCheckpointReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[26]
+	mi := &file_peerpb_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1374,7 +1553,7 @@ func (x *SignCheckpointReply) String() string {
 func (*SignCheckpointReply) ProtoMessage() {}
 
 func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[26]
+	mi := &file_peerpb_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1387,7 +1566,7 @@ func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointReply.ProtoReflect.Descriptor instead.
 func (*SignCheckpointReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{26}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SignCheckpointReply) GetSignature() []byte {
@@ -1412,7 +1591,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[27]
+	mi := &file_peerpb_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1603,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[27]
+	mi := &file_peerpb_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1616,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{27}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *JoinRequest) GetSecret() []byte {
@@ -1502,7 +1681,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[28]
+	mi := &file_peerpb_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1693,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[28]
+	mi := &file_peerpb_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1706,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{28}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *JoinReply) GetCluster() []byte {
@@ -1569,7 +1748,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peerpb_peer_proto_msgTypes[29]
+	mi := &file_peerpb_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1760,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[29]
+	mi := &file_peerpb_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1773,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{29}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Member) GetId() string {
@@ -1624,7 +1803,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
 	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\"%\n" +
 	"\rStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xaf\x01\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xdd\x01\n" +
 	"\vStatusReply\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +
@@ -1632,7 +1811,24 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1f\n" +
 	"\vserving_key\x18\x05 \x01(\fR\n" +
 	"servingKey\x12\x1c\n" +
-	"\tpreferred\x18\x06 \x01(\bR\tpreferred\"\x12\n" +
+	"\tpreferred\x18\x06 \x01(\bR\tpreferred\x12,\n" +
+	"\x06report\x18\x14 \x01(\v2\x14.hizo.peer.v1.ReportR\x06report\"\xee\x01\n" +
+	"\x06Report\x12\x12\n" +
+	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x16\n" +
+	"\x06sealed\x18\x02 \x01(\bR\x06sealed\x12!\n" +
+	"\fseal_failing\x18\x03 \x01(\bR\vsealFailing\x12\x19\n" +
+	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1b\n" +
+	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12)\n" +
+	"\x10snapshot_overdue\x18\x06 \x01(\bR\x0fsnapshotOverdue\x122\n" +
+	"\bservices\x18\a \x01(\v2\x16.hizo.peer.v1.ServicesR\bservices\"\xa4\x01\n" +
+	"\bServices\x12\x18\n" +
+	"\abackups\x18\x01 \x01(\bR\abackups\x12\x10\n" +
+	"\x03web\x18\x02 \x01(\bR\x03web\x12\x1f\n" +
+	"\vweb_serving\x18\x03 \x01(\bR\n" +
+	"webServing\x12*\n" +
+	"\x11web_reload_failed\x18\x04 \x01(\bR\x0fwebReloadFailed\x12\x1f\n" +
+	"\vweb_expires\x18\x05 \x01(\x03R\n" +
+	"webExpires\"\x12\n" +
 	"\x10WantsLeadRequest\"&\n" +
 	"\x0eWantsLeadReply\x12\x14\n" +
 	"\x05wants\x18\x01 \x01(\bR\x05wants\"\x11\n" +
@@ -1754,77 +1950,81 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_peerpb_peer_proto_goTypes = []any{
 	(*StatusRequest)(nil),         // 0: hizo.peer.v1.StatusRequest
 	(*StatusReply)(nil),           // 1: hizo.peer.v1.StatusReply
-	(*WantsLeadRequest)(nil),      // 2: hizo.peer.v1.WantsLeadRequest
-	(*WantsLeadReply)(nil),        // 3: hizo.peer.v1.WantsLeadReply
-	(*KeepLeadRequest)(nil),       // 4: hizo.peer.v1.KeepLeadRequest
-	(*KeepLeadReply)(nil),         // 5: hizo.peer.v1.KeepLeadReply
-	(*ClockRequest)(nil),          // 6: hizo.peer.v1.ClockRequest
-	(*ClockReply)(nil),            // 7: hizo.peer.v1.ClockReply
-	(*AnnounceRequest)(nil),       // 8: hizo.peer.v1.AnnounceRequest
-	(*AnnounceReply)(nil),         // 9: hizo.peer.v1.AnnounceReply
-	(*ForwardRequest)(nil),        // 10: hizo.peer.v1.ForwardRequest
-	(*ForwardReply)(nil),          // 11: hizo.peer.v1.ForwardReply
-	(*ShareRequest)(nil),          // 12: hizo.peer.v1.ShareRequest
-	(*ShareReply)(nil),            // 13: hizo.peer.v1.ShareReply
-	(*CallKeyRequest)(nil),        // 14: hizo.peer.v1.CallKeyRequest
-	(*CallKeyReply)(nil),          // 15: hizo.peer.v1.CallKeyReply
-	(*StoreShareRequest)(nil),     // 16: hizo.peer.v1.StoreShareRequest
-	(*StoreShareReply)(nil),       // 17: hizo.peer.v1.StoreShareReply
-	(*TakeRootRequest)(nil),       // 18: hizo.peer.v1.TakeRootRequest
-	(*TakeRootReply)(nil),         // 19: hizo.peer.v1.TakeRootReply
-	(*CertifyRequest)(nil),        // 20: hizo.peer.v1.CertifyRequest
-	(*CertifyReply)(nil),          // 21: hizo.peer.v1.CertifyReply
-	(*CertifiedKey)(nil),          // 22: hizo.peer.v1.CertifiedKey
-	(*ActivateRequest)(nil),       // 23: hizo.peer.v1.ActivateRequest
-	(*ActivateReply)(nil),         // 24: hizo.peer.v1.ActivateReply
-	(*SignCheckpointRequest)(nil), // 25: hizo.peer.v1.SignCheckpointRequest
-	(*SignCheckpointReply)(nil),   // 26: hizo.peer.v1.SignCheckpointReply
-	(*JoinRequest)(nil),           // 27: hizo.peer.v1.JoinRequest
-	(*JoinReply)(nil),             // 28: hizo.peer.v1.JoinReply
-	(*Member)(nil),                // 29: hizo.peer.v1.Member
+	(*Report)(nil),                // 2: hizo.peer.v1.Report
+	(*Services)(nil),              // 3: hizo.peer.v1.Services
+	(*WantsLeadRequest)(nil),      // 4: hizo.peer.v1.WantsLeadRequest
+	(*WantsLeadReply)(nil),        // 5: hizo.peer.v1.WantsLeadReply
+	(*KeepLeadRequest)(nil),       // 6: hizo.peer.v1.KeepLeadRequest
+	(*KeepLeadReply)(nil),         // 7: hizo.peer.v1.KeepLeadReply
+	(*ClockRequest)(nil),          // 8: hizo.peer.v1.ClockRequest
+	(*ClockReply)(nil),            // 9: hizo.peer.v1.ClockReply
+	(*AnnounceRequest)(nil),       // 10: hizo.peer.v1.AnnounceRequest
+	(*AnnounceReply)(nil),         // 11: hizo.peer.v1.AnnounceReply
+	(*ForwardRequest)(nil),        // 12: hizo.peer.v1.ForwardRequest
+	(*ForwardReply)(nil),          // 13: hizo.peer.v1.ForwardReply
+	(*ShareRequest)(nil),          // 14: hizo.peer.v1.ShareRequest
+	(*ShareReply)(nil),            // 15: hizo.peer.v1.ShareReply
+	(*CallKeyRequest)(nil),        // 16: hizo.peer.v1.CallKeyRequest
+	(*CallKeyReply)(nil),          // 17: hizo.peer.v1.CallKeyReply
+	(*StoreShareRequest)(nil),     // 18: hizo.peer.v1.StoreShareRequest
+	(*StoreShareReply)(nil),       // 19: hizo.peer.v1.StoreShareReply
+	(*TakeRootRequest)(nil),       // 20: hizo.peer.v1.TakeRootRequest
+	(*TakeRootReply)(nil),         // 21: hizo.peer.v1.TakeRootReply
+	(*CertifyRequest)(nil),        // 22: hizo.peer.v1.CertifyRequest
+	(*CertifyReply)(nil),          // 23: hizo.peer.v1.CertifyReply
+	(*CertifiedKey)(nil),          // 24: hizo.peer.v1.CertifiedKey
+	(*ActivateRequest)(nil),       // 25: hizo.peer.v1.ActivateRequest
+	(*ActivateReply)(nil),         // 26: hizo.peer.v1.ActivateReply
+	(*SignCheckpointRequest)(nil), // 27: hizo.peer.v1.SignCheckpointRequest
+	(*SignCheckpointReply)(nil),   // 28: hizo.peer.v1.SignCheckpointReply
+	(*JoinRequest)(nil),           // 29: hizo.peer.v1.JoinRequest
+	(*JoinReply)(nil),             // 30: hizo.peer.v1.JoinReply
+	(*Member)(nil),                // 31: hizo.peer.v1.Member
 }
 var file_peerpb_peer_proto_depIdxs = []int32{
-	22, // 0: hizo.peer.v1.CertifyReply.identity:type_name -> hizo.peer.v1.CertifiedKey
-	22, // 1: hizo.peer.v1.CertifyReply.wrapping:type_name -> hizo.peer.v1.CertifiedKey
-	29, // 2: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
-	29, // 3: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
-	0,  // 4: hizo.peer.v1.Peers.Status:input_type -> hizo.peer.v1.StatusRequest
-	6,  // 5: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
-	2,  // 6: hizo.peer.v1.Peers.WantsLead:input_type -> hizo.peer.v1.WantsLeadRequest
-	4,  // 7: hizo.peer.v1.Peers.KeepLead:input_type -> hizo.peer.v1.KeepLeadRequest
-	8,  // 8: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
-	10, // 9: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
-	12, // 10: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
-	14, // 11: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
-	16, // 12: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
-	18, // 13: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
-	25, // 14: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
-	20, // 15: hizo.peer.v1.Peers.Certify:input_type -> hizo.peer.v1.CertifyRequest
-	23, // 16: hizo.peer.v1.Peers.Activate:input_type -> hizo.peer.v1.ActivateRequest
-	27, // 17: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
-	1,  // 18: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
-	7,  // 19: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
-	3,  // 20: hizo.peer.v1.Peers.WantsLead:output_type -> hizo.peer.v1.WantsLeadReply
-	5,  // 21: hizo.peer.v1.Peers.KeepLead:output_type -> hizo.peer.v1.KeepLeadReply
-	9,  // 22: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
-	11, // 23: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
-	13, // 24: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
-	15, // 25: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
-	17, // 26: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
-	19, // 27: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
-	26, // 28: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
-	21, // 29: hizo.peer.v1.Peers.Certify:output_type -> hizo.peer.v1.CertifyReply
-	24, // 30: hizo.peer.v1.Peers.Activate:output_type -> hizo.peer.v1.ActivateReply
-	28, // 31: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
-	18, // [18:32] is the sub-list for method output_type
-	4,  // [4:18] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	2,  // 0: hizo.peer.v1.StatusReply.report:type_name -> hizo.peer.v1.Report
+	3,  // 1: hizo.peer.v1.Report.services:type_name -> hizo.peer.v1.Services
+	24, // 2: hizo.peer.v1.CertifyReply.identity:type_name -> hizo.peer.v1.CertifiedKey
+	24, // 3: hizo.peer.v1.CertifyReply.wrapping:type_name -> hizo.peer.v1.CertifiedKey
+	31, // 4: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
+	31, // 5: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
+	0,  // 6: hizo.peer.v1.Peers.Status:input_type -> hizo.peer.v1.StatusRequest
+	8,  // 7: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
+	4,  // 8: hizo.peer.v1.Peers.WantsLead:input_type -> hizo.peer.v1.WantsLeadRequest
+	6,  // 9: hizo.peer.v1.Peers.KeepLead:input_type -> hizo.peer.v1.KeepLeadRequest
+	10, // 10: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
+	12, // 11: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
+	14, // 12: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
+	16, // 13: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
+	18, // 14: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
+	20, // 15: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
+	27, // 16: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
+	22, // 17: hizo.peer.v1.Peers.Certify:input_type -> hizo.peer.v1.CertifyRequest
+	25, // 18: hizo.peer.v1.Peers.Activate:input_type -> hizo.peer.v1.ActivateRequest
+	29, // 19: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
+	1,  // 20: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
+	9,  // 21: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
+	5,  // 22: hizo.peer.v1.Peers.WantsLead:output_type -> hizo.peer.v1.WantsLeadReply
+	7,  // 23: hizo.peer.v1.Peers.KeepLead:output_type -> hizo.peer.v1.KeepLeadReply
+	11, // 24: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
+	13, // 25: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
+	15, // 26: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
+	17, // 27: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
+	19, // 28: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
+	21, // 29: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
+	28, // 30: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
+	23, // 31: hizo.peer.v1.Peers.Certify:output_type -> hizo.peer.v1.CertifyReply
+	26, // 32: hizo.peer.v1.Peers.Activate:output_type -> hizo.peer.v1.ActivateReply
+	30, // 33: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
+	20, // [20:34] is the sub-list for method output_type
+	6,  // [6:20] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_peerpb_peer_proto_init() }
@@ -1838,7 +2038,7 @@ func file_peerpb_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peerpb_peer_proto_rawDesc), len(file_peerpb_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

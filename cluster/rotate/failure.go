@@ -80,6 +80,9 @@ func (e *Engine) holdsOneValue(r *fsm.Rotation) bool {
 	return ok && s.HoldsOneValue(r.Options.Map())
 }
 
+// HoldsOneValue returns the value for r.OneValue, from the target and options of r.
+func (e *Engine) HoldsOneValue(r fsm.Rotation) bool { return e.holdsOneValue(&r) }
+
 // inGap reports whether clients may currently be locked out: the server may already have the new
 // password, while clients still receive the old one.
 func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOneValue(r) }

@@ -70,6 +70,9 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
+	if cfg.Seal.Type != "software" { // openSeal has logged a warning for a software seal
+		log.Info("the keys of this node are in a PKCS#11 token or a TPM", "seal", cfg.Seal.Type)
+	}
 	fp, err := fingerprint(s)
 	if err != nil {
 		return err

@@ -40,7 +40,8 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 		if err != nil {
 			return nil, err
 		}
-		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
+		certificate := &webCertificate{Web: cfg.Web, key: key, log: log}
+		conf.Certificate, conf.ReloadFailed = certificate.get, certificate.reloadFailed
 		// Load the certificate now, so that any problem is logged at startup. Ignore the error,
 		// because the node must serve API clients even if the web UI has no certificate.
 		_, _ = conf.Certificate()

@@ -122,6 +122,12 @@ func (w *webCertificate) get() (*tls.Certificate, error) {
 	return w.good, nil
 }
 
+func (w *webCertificate) reloadFailed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.problem != ""
+}
+
 func (w *webCertificate) read() error {
 	text, err := os.ReadFile(w.Certificate)
 	if err != nil || w.good != nil && bytes.Equal(text, w.text) {

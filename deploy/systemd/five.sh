@@ -54,6 +54,28 @@ await() {
   done
 }
 
+# status_items: prints the items of `hizo status` as KIND or KIND:NAME, sorted, on one line. A topic
+# that was not checked appears as unavailable:TOPIC. The README creates one SecurityEngineer and no
+# second, so that warning is left out.
+status_items() {
+  { hizo status --json || true; } | python3 -c '
+import json, sys
+status = json.load(sys.stdin)
+items = [":".join(filter(None, [i["kind"], i.get("name")])) for i in status.get("items", [])]
+items += ["unavailable:" + topic for topic in status.get("unavailable", []) + status.get("hidden", [])]
+print(*sorted(i for i in items if i != "access.one-engineer"))'
+}
+
+# status_is [ITEM...]: waits until `hizo status` lists exactly these items.
+status_is() {
+  local want got until=$((SECONDS + 60))
+  want=$(printf '%s\n' "$@" | LC_ALL=C sort | xargs)
+  until got=$(status_items) && [ "$got" = "$want" ]; do
+    [ "$SECONDS" -lt "$until" ] || failed "hizo status lists '$got' instead of '$want'"
+    sleep 0.2
+  done
+}
+
 jobs_since_loss() { awk -v lost="$(cat lost)" '$1 > lost' jobs-1 jobs-2 | wc -l; }
 
 # In a container without CAP_SYS_RESOURCE, root can't raise limits, and LimitMEMLOCK=infinity has no effect.

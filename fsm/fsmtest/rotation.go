@@ -27,7 +27,11 @@ func (r *Random) rotation(who string) fsm.Command {
 		return r.Command(who, "rotation.pause", on, &fsm.RotationPause{
 			Vault: have.Vault, Path: have.Path, Paused: r.rng.IntN(2) == 0, NextRun: r.Time,
 		})
-	case 4, 5:
+	case 5:
+		return r.Command(who, "", on, &fsm.RotationTested{
+			Vault: have.Vault, Path: have.Path, MAC: have.MAC, Failure: "no route to the server",
+		})
+	case 4:
 		return r.Command(who, "rotation.run", on, &fsm.RotationReset{Vault: have.Vault, Path: have.Path})
 	case 2, 3:
 		if r.Time%2 == 0 {

@@ -242,6 +242,9 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
+// Probe returns why the issuer's keys cannot be fetched, or "". See issuer.Issuer.Probe.
+func (i *Issuer) Probe() string { return i.verifier.Probe() }
+
 // KeyStatus returns this node's diagnostics for an issuer's public keys. Changing the issuer resets
 // both results:
 //   - fetchFailure is the reason why the last key fetch failed, or empty.

@@ -86,6 +86,7 @@ type remote struct {
 	keys         keySet
 	fetched      time.Time // time of the last successful fetch
 	begun        time.Time // when the last fetch began
+	probed       time.Time // when Issuer.Probe last began a fetch
 	failure      string    // why the last fetch failed (see reasonOf); empty if it succeeded
 	flight       chan struct{}
 	waiting      int

@@ -39,7 +39,7 @@ func RetiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
 	if r.Attempt.State != fsm.RotationPromoted {
 		return 0
 	}
-	if store.WithoutGrace(r) {
+	if r.OneValue || store.WithoutGrace(r) {
 		return r.Attempt.Promoted / 1000
 	}
 	after := r.Grace

@@ -22,6 +22,7 @@ type Scheduler interface {
 	Create(ctx context.Context) (fsm.Backup, error)
 	List(ctx context.Context) ([]scheduler.Stored, error)
 	Destination() string
+	LastFailure() *scheduler.Failure
 }
 
 // Config holds the dependencies of a Service.

@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/attention"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -200,8 +201,9 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 		return out, nil
 	}
 	// On the leader, authorize and audit the call. On a follower, a local check of the token is
-	// enough, because the response describes only this node.
-	if st.IsLeader && !st.Sealed {
+	// enough, because the response describes only this node. That also applies to a leader that may
+	// be unable to commit an audit record, so that it can still say why.
+	if st.Accepting && !st.Sealed && !st.Disk.Low {
 		if _, err := s.gate.Do(ctx, &gate.Call{
 			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
 		}); err != nil {
@@ -212,7 +214,7 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	}
 	out.Term, out.LastIndex, out.AppliedIndex = st.Term, st.LastIndex, st.Applied
 	out.ClusterTimeUnixMs, out.Level = s.node.Store().Time(), s.node.Store().Level()
-	out.Warnings = warnings(st)
+	out.Warnings, out.Problems = warnings(st), attention.Local(st)
 	if len(s.node.Store().SinkChanges()) > 0 {
 		out.Warnings = append(out.Warnings,
 			"a change to an audit sink or the retention is pending: see `hizo audit sink list`")

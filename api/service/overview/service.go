@@ -1,38 +1,49 @@
-// Package overview implements OverviewService, which reports what needs attention (overview.go),
-// and searches the names of all objects that the caller may list (find.go).
+// Package overview implements OverviewService, which reports what needs attention (overview.go
+// and checks.go), and searches the names of all objects that the caller may list (find.go).
 package overview
 
 import (
 	"context"
 	"log/slog"
 
+	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/sink"
 )
 
 // Node is the part of *cluster.Node that the service uses.
 type Node interface{ Status() cluster.Status }
+
+// Backups is the part of *scheduler.Scheduler that the service uses.
+type Backups interface{ LastFailure() *scheduler.Failure }
 
 // Config holds the dependencies of a Service.
 type Config struct {
 	Gate   *gate.Gate
 	Logger *slog.Logger
 	Node   Node
+
+	Sinks      *sink.Engine
+	Backups    Backups // nil if this node has no backup destination
+	Federation *federation.Federation
+	// ProbeSSO returns why the single sign-on provider is unreachable, or "".
+	ProbeSSO func(gate.View) (string, error)
 }
 
 // Service implements hizov1.OverviewServiceServer.
 type Service struct {
 	hizov1.UnimplementedOverviewServiceServer
 	gate *gate.Gate
-	node Node
-	log  *slog.Logger
+	cfg  Config
 }
 
 // New returns the service.
 func New(c Config) *Service {
-	return &Service{gate: c.Gate, log: c.Logger, node: c.Node}
+	return &Service{gate: c.Gate, cfg: c}
 }
 
 // callerView gives access to the cluster's state, and checks what one caller is allowed to see.

@@ -193,18 +193,16 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
 		path := &hizov1.AccessPath{Kind: "pipeline", Name: p.Vault + "/" + p.Name}
-		path.RevokeCommand = "hizo pipeline env unset " + path.Name
 		for _, v := range p.Variables {
 			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool { return !matches(text) })
 			if len(refs) == 0 {
 				continue
 			}
-			variable, word := v.Name, v.Name
+			variable := v.Name
 			if name.IsAllFields(v.Reference) {
-				variable, word = v.Reference, "'"+v.Reference+"'"
+				variable = v.Reference
 			}
-			path.Variables, path.References, path.RevokeCommand = append(path.Variables,
-				variable), append(path.References, refs...), path.RevokeCommand+" "+word
+			path.Variables, path.References = append(path.Variables, variable), append(path.References, refs...)
 		}
 		if path.References = slices.Compact(slices.Sorted(slices.Values(path.References))); len(path.References) > 0 {
 			for _, runner := range grant.Runners(store, &p) {
@@ -213,6 +211,15 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 		}
 	}
 	return paths
+}
+
+// leavePipelineCommand returns the command that stops one principal from running a pipeline, and
+// leaves the pipeline's other users and workloads as they are.
+func leavePipelineCommand(pipeline string, p name.Principal) string {
+	if p.Kind == name.KindUser {
+		return "hizo pipeline disallow " + pipeline + " " + p.String()
+	}
+	return "hizo pipeline identity remove " + pipeline + " " + p.Name
 }
 
 // pathsOf returns the ways in which q.Principal can access a secret. If q.Action is set, it
@@ -238,7 +245,9 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 		q.Resource = route.resource
 		for _, grant := range route.grants[q.Principal.String()] {
 			if r, ok := reach(route.action, true); ok {
-				add(proto.CloneOf(grant), r.MaybeForbids)
+				path := proto.CloneOf(grant)
+				path.RevokeCommand = leavePipelineCommand(path.Name, q.Principal)
+				add(path, r.MaybeForbids)
 			}
 		}
 		if r, ok := reach(route.action, false); ok {

@@ -2,6 +2,7 @@ package rotation
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -9,10 +10,13 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/fsm"
 )
 
-// DryRun checks a rotation without changing anything. It sends credentials to the target server, so
-// it requires the same permission as a real rotation (rotation.run).
+// DryRun checks a rotation without changing the secret or the target server. It sends credentials,
+// so it requires the same permission as a real rotation (rotation.run).
 func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.DryRunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -33,6 +37,26 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 			for _, f := range found.Findings {
 				out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})
 			}
+			if err == nil {
+				err = s.recordDryRun(ctx, &r, found)
+			}
 			return out, err
 		})
+}
+
+// recordDryRun stores the first failure of a dry run, or clears the stored one, so that
+// `hizo status` and `hizo rotation list` show it on every later leader.
+func (s *Service) recordDryRun(ctx context.Context, r *fsm.Rotation, found target.Report) error {
+	body := &fsm.RotationTested{Vault: r.Vault, Path: r.Path, MAC: r.MAC}
+	if i := slices.IndexFunc(found.Findings, func(f target.Finding) bool { return f.Result == target.Failed }); i >= 0 {
+		body.Failure = found.Findings[i].Text
+	}
+	if body.Failure == "" && r.DryRunFailure == "" {
+		return nil
+	}
+	result, err := cluster.NewTerm(s.node, 0, time.Now).Propose(ctx, body)
+	if result.Code == fsm.CodeSuperseded {
+		return nil // the settings changed during the dry run
+	}
+	return err
 }

@@ -34,6 +34,8 @@ type Engine interface {
 	Check(kind string, options map[string]string) error
 	// Complete returns the options of r, with the target's defaults filled in.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
+	// HoldsOneValue returns the value for r.OneValue.
+	HoldsOneValue(r fsm.Rotation) bool
 	// DryRun checks a rotation without changing anything.
 	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
 }
@@ -261,6 +263,11 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		return fail(apierror.Invalid("options", "%s: %v", req.GetTarget(), err))
 	}
 	r.Options = fsm.NewTargetOptions(options)
+	if r.OneValue = s.engine.HoldsOneValue(r); r.OneValue && !r.RevokeIssued {
+		// A grace period could not keep the old value valid. It would only block the next rotation
+		// and writes to the secret.
+		r.Grace = 0
+	}
 	return &parsedRotation{r, plan}, nil
 }
 
@@ -318,6 +325,7 @@ func (s *Service) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
 		Revision:    r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
 		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Failures: r.Tries, RetryUnix: r.RetryAt / 1000,
 		Failure: r.Failure, FailedUnix: r.FailedAt / 1000, ServerMayHave: serverMayHave(store, r),
+		OneValue: r.OneValue, DryRunFailure: r.DryRunFailure, Overdue: r.Overdue(store.Time()),
 	}
 	if a.State == fsm.RotationIdle {
 		if r.Requested {

@@ -179,3 +179,17 @@ func (s *Service) Unbind(ctx context.Context, req *hizov1.UnbindRequest) (*hizov
 	})
 	return &hizov1.UnbindResponse{}, err
 }
+
+// Probe returns why the provider's keys cannot be fetched. It returns "" if they can, or if single
+// sign-on is off. See issuer.Issuer.Probe.
+func (s *Service) Probe(v gate.View) (string, error) {
+	p, ok := v.Store.SSOProvider()
+	if !ok {
+		return "", nil
+	}
+	provider, err := s.loadProvider(v, p)
+	if err != nil {
+		return "", err
+	}
+	return provider.Probe(), nil
+}

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -73,7 +74,18 @@ type Scheduler struct {
 	log      *slog.Logger
 	schedule *schedule.Schedule // nil if scheduled backups are disabled
 	busy     sync.Mutex         // held during a backup
+	failure  atomic.Pointer[Failure]
 }
+
+// Failure is a backup that failed.
+type Failure struct {
+	Time time.Time
+	Err  error
+}
+
+// LastFailure returns the failure of this node's last backup, or nil if that backup succeeded or
+// there was none.
+func (s *Scheduler) LastFailure() *Failure { return s.failure.Load() }
 
 // New returns a Scheduler. It returns an error if the schedule is not valid.
 func New(cfg Config) (*Scheduler, error) {
@@ -109,8 +121,12 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	made, err := s.create(ctx, n)
 	if err != nil {
 		s.metrics.failed.Inc()
+		if !errors.Is(ctx.Err(), context.Canceled) {
+			s.failure.Store(&Failure{s.cfg.Clock(), err})
+		}
 		return made, err
 	}
+	s.failure.Store(nil)
 	s.metrics.created.Inc()
 	s.log.Info("backup created", "name", made.Name, "bytes", made.Bytes, "took",
 		time.Since(start).Round(time.Millisecond))

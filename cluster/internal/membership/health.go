@@ -143,6 +143,7 @@ func (h *HealthTracker) LagOf(id string, now time.Time) time.Duration {
 // RunHealthTask polls the members while this node leads.
 func (mm *Manager) RunHealthTask(ctx context.Context) {
 	mm.Health.Reset()
+	mm.observations.Clear()
 	for range replica.Every(ctx, healthInterval) {
 		var ids []string
 		for _, m := range mm.store.Members() {
@@ -156,10 +157,14 @@ func (mm *Manager) RunHealthTask(ctx context.Context) {
 
 func (mm *Manager) fetchApplied(ctx context.Context, id string) (uint64, error) {
 	m, _ := mm.store.Member(id)
-	status, err := mm.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+	sent := mm.cfg.Clock()
+	// A brief status needs no HSM call, so a member whose HSM hangs can still report that.
+	status, err := mm.peers.Client(id).Status(ctx, &peerpb.StatusRequest{Brief: true})
 	if err != nil {
+		mm.observations.Delete(id)
 		return 0, err
 	}
+	mm.observe(id, status.Report, sent, mm.cfg.Clock())
 	mm.offeredKeys.Store(string(m.Key), status.ServingKey)
 	return status.Applied, nil
 }

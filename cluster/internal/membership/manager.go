@@ -32,6 +32,8 @@ type Manager struct {
 	// offeredKeys maps a member's identity key to the public TLS key (PKIX) for which the member
 	// wants a certificate. See renewCertificate.
 	offeredKeys sync.Map
+
+	observations sync.Map // member ID to the Observation of the last health poll, if that succeeded
 	// member list that this node received when it joined; nil if it has not joined
 	seeds atomic.Pointer[seedFile]
 

@@ -27,6 +27,11 @@ func Start(
 	}
 	attempt := asked.GetAttempt()
 	if before.GetAttempts() == attempt && before.GetStage() == "promoted" {
+		if before.GetOneValue() {
+			return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: the old value has expired, "+
+				"but rotation %d is still open because of --wait-for-consumers or --revoke-issued: "+
+				"`hizo rotation status %s`", attempt, secret)}
+		}
 		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid"+
 			" until %s. Run it again after that, or expire the old value now with `hizo rotation set` and "+
 			"`--grace 0s`, unless it was given out with an expiry", attempt, cli.FormatTime(before.GetRetiresUnix()))}

@@ -2,36 +2,26 @@ package cluster
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
-	"time"
 
-	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
 type statusCmd struct{}
 
-// nodeStatus is one node's response to a status request.
-type nodeStatus struct {
-	addr   string
-	status *hizov1.StatusResponse
-	err    error
-}
-
 // Run queries every node. It takes the cluster's state from the leader or, if there is no leader,
 // from the node with the highest applied index.
 func (statusCmd) Run(s *cli.Session) error {
-	nodes, err := queryNodes(s)
+	nodes, err := s.QueryNodes(s.Ctx)
 	if err != nil {
 		return err
 	}
 	best := bestStatus(nodes)
 	if best == nil {
-		return nodes[0].err
+		return nodes[0].Err
 	}
 	t := cli.Table{Rows: [][]string{
 		{"cluster", best.GetClusterName() + " " + best.GetClusterId()},
@@ -56,65 +46,9 @@ func (statusCmd) Run(s *cli.Session) error {
 	return showStatusJSON(s, best, nodes)
 }
 
-// queryNodes queries all nodes concurrently.
-func queryNodes(s *cli.Session) ([]nodeStatus, error) {
-	cfg, err := s.Config()
-	if err != nil {
-		return nil, err
-	}
-	cfg.Timeout = min(cfg.Timeout, 5*time.Second)
-	cfg.Patience = time.Second
-	path, err := s.TokenPath()
-	if err != nil {
-		return nil, err
-	}
-	cfg.Token = client.TokenFile(path)
-	all, err := client.New(cfg)
-	if err != nil {
-		return nil, err
-	}
-	defer all.Close()
-	nodes := make([]nodeStatus, len(all.Addrs()))
-	done := make(chan struct{})
-	for i, addr := range all.Addrs() {
-		go func() {
-			nodes[i] = queryNode(s.Ctx, all, cfg, addr)
-			done <- struct{}{}
-		}()
-	}
-	for range nodes {
-		<-done
-	}
-	return nodes, nil
-}
-
-func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr string) nodeStatus {
-	n := nodeStatus{addr: addr}
-	one, err := all.Node(addr)
-	if err != nil {
-		n.err = err
-		return n
-	}
-	defer one.Close()
-	n.status, n.err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
-	if client.IsReason(n.err, hizov1.ReasonUnauthenticated) || client.IsReason(n.err, hizov1.ReasonPermissionDenied) {
-		// The token has expired or is not allowed to read the full status. Retry without a token to
-		// get the status fields that are public.
-		cfg.Token, cfg.Addrs = nil, []string{addr}
-		public, err := client.New(cfg)
-		if err != nil {
-			n.err = err
-			return n
-		}
-		defer public.Close()
-		n.status, n.err = public.Cluster().Status(ctx, &hizov1.StatusRequest{})
-	}
-	return n
-}
-
 // bestStatus returns the most authoritative response. It prefers the leader, then nodes that know a
 // leader, then the node with the highest applied index.
-func bestStatus(nodes []nodeStatus) (best *hizov1.StatusResponse) {
+func bestStatus(nodes []cli.NodeStatus) (best *hizov1.StatusResponse) {
 	rank := func(st *hizov1.StatusResponse) uint64 {
 		r := st.GetAppliedIndex() &^ (3 << 62)
 		if st.GetLeaderId() != "" {
@@ -126,8 +60,8 @@ func bestStatus(nodes []nodeStatus) (best *hizov1.StatusResponse) {
 		return r
 	}
 	for _, n := range nodes {
-		if n.err == nil && (best == nil || rank(n.status) > rank(best)) {
-			best = n.status
+		if n.Err == nil && (best == nil || rank(n.Status) > rank(best)) {
+			best = n.Status
 		}
 	}
 	return best
@@ -145,15 +79,15 @@ func sealedText(st *hizov1.StatusResponse) string {
 	return fmt.Sprintf("yes (%d of %d shares entered)", st.GetUnsealHave(), st.GetUnsealNeed())
 }
 
-func nodeTable(nodes []nodeStatus) cli.Table {
+func nodeTable(nodes []cli.NodeStatus) cli.Table {
 	t := cli.Table{Head: []string{"NODE", "ADDRESS", "ROLE", "SEALED", "SEAL", "TERM", "APPLIED", "VERSION"}}
 	for _, n := range nodes {
-		if n.err != nil {
-			t.Add("?", n.addr, "unreachable", "-", "-", "-", "-", "-")
+		if n.Err != nil {
+			t.Add("?", n.Addr, "unreachable", "-", "-", "-", "-", "-")
 			continue
 		}
-		st := n.status
-		t.Add(st.GetNodeId(), n.addr, cli.OrDash(st.GetRole()), cli.YesNo(st.GetSealed()), cli.OrDash(st.GetSealKind()),
+		st := n.Status
+		t.Add(st.GetNodeId(), n.Addr, cli.OrDash(st.GetRole()), cli.YesNo(st.GetSealed()), cli.OrDash(st.GetSealKind()),
 			fmt.Sprint(st.GetTerm()), fmt.Sprint(st.GetAppliedIndex()), cli.OrDash(st.GetVersion()))
 	}
 	return t
@@ -161,7 +95,7 @@ func nodeTable(nodes []nodeStatus) cli.Table {
 
 // showStatusJSON prints the most authoritative response, with the responses of all nodes added in
 // the field "nodes".
-func showStatusJSON(s *cli.Session, best *hizov1.StatusResponse, nodes []nodeStatus) error {
+func showStatusJSON(s *cli.Session, best *hizov1.StatusResponse, nodes []cli.NodeStatus) error {
 	b, err := cli.MessageJSON(best)
 	if err != nil {
 		return err
@@ -173,10 +107,10 @@ func showStatusJSON(s *cli.Session, best *hizov1.StatusResponse, nodes []nodeSta
 	}
 	var all []nodeResponse
 	for _, n := range nodes {
-		a := nodeResponse{Address: n.addr}
-		if n.err != nil {
-			a.Error = n.err.Error()
-		} else if a.Status, err = cli.MessageJSON(n.status); err != nil {
+		a := nodeResponse{Address: n.Addr}
+		if n.Err != nil {
+			a.Error = n.Err.Error()
+		} else if a.Status, err = cli.MessageJSON(n.Status); err != nil {
 			return err
 		}
 		all = append(all, a)

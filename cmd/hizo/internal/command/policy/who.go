@@ -41,6 +41,8 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 		if draft {
 			last = cli.OrDash(p.GetChange())
+		} else if p.GetKind() == "policy" {
+			last += "  # affects everyone that the policy applies to"
 		}
 		t.Add(p.GetPrincipal(), p.GetAction(), p.GetKind()+" "+p.GetName(), gets,
 			cli.OrDash(strings.Join(p.GetDependsOn(), ", ")), last)

@@ -45,7 +45,7 @@ type setCmd struct {
 	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
 	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
-	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid."`
+	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid. An account that holds one value has none."`
 	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
 	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: how long the old value stays valid at most."`
 	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
@@ -113,6 +113,9 @@ func formatNextRun(r *hizov1.Rotation) string {
 	if r.GetPaused() {
 		return "paused"
 	}
+	if r.GetOverdue() {
+		return cli.FormatTime(r.GetNextRunUnix()) + " (overdue)"
+	}
 	return cli.FormatTime(r.GetNextRunUnix())
 }
 
@@ -140,7 +143,9 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 	}
 	if r.GetRetiresUnix() != 0 {
 		label := "old value expires"
-		if r.GetWaitForConsumers() {
+		if r.GetOneValue() {
+			label = "old value expired"
+		} else if r.GetWaitForConsumers() {
 			label = "old value expires by"
 		}
 		t.Add(label, cli.FormatTime(r.GetRetiresUnix()))
@@ -148,6 +153,9 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 	if r.GetFailure() != "" {
 		t.Add("failure", r.GetFailure())
 		t.Add("failed", cli.FormatTime(r.GetFailedUnix()))
+	}
+	if r.GetDryRunFailure() != "" {
+		t.Add("dry run failed", r.GetDryRunFailure())
 	}
 	for _, version := range r.GetServerMayHave() {
 		text := fmt.Sprintf("version %d", version)
@@ -179,6 +187,13 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 // formatRetirement describes when the old value of a rotation expires.
 func formatRetirement(r *hizov1.Rotation) string {
 	text := "valid for " + formatDuration(r.GetGraceSeconds())
+	if r.GetOneValue() {
+		text = "expires when the new one is set, because the account holds one value"
+		if r.GetGraceSeconds() == 0 && !r.GetWaitForConsumers() && !r.GetRevokeIssued() {
+			return text
+		}
+		text += "; the rotation stays open for " + formatDuration(r.GetGraceSeconds())
+	}
 	if r.GetWaitForConsumers() {
 		text += fmt.Sprintf(" and until its consumers have moved, %s at most", formatDuration(r.GetDeadlineSeconds()))
 	}
@@ -196,8 +211,12 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
 	t := cli.Table{Head: []string{"SECRET", "TARGET", "WHEN", "NEXT RUN", "STAGE", "FAILURE"}}
 	for _, r := range l.GetRotations() {
+		failure := r.GetFailure()
+		if failure == "" && r.GetDryRunFailure() != "" {
+			failure = "dry run: " + r.GetDryRunFailure()
+		}
 		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), formatSchedule(r), formatNextRun(r), r.GetStage(),
-			cli.OrDash(r.GetFailure()))
+			cli.OrDash(failure))
 	}
 	return s.ShowResult(l, err, t)
 }

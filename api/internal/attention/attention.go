@@ -1,0 +1,202 @@
+// Package attention derives the conditions of the cluster and its nodes from a cluster.Status. Its
+// functions do no I/O. docs/status.md documents the conditions and their thresholds.
+package attention
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/cluster"
+)
+
+// Item is one condition that needs attention.
+type Item = hizov1.GetOverviewResponse_Item
+
+const (
+	day = 24 * time.Hour
+
+	maxLag       = 5 * time.Second // same as the limit of the readiness probe
+	maxClockSkew = time.Second
+	webWarning   = 14 * day
+	// A node's certificate is renewed when it has a year left, so this much means that renewal fails.
+	certificateWarning = 300 * day
+
+	members = "hizo cluster members"
+)
+
+// Local returns what a node can tell without a leader: its own problems, and the voters that it
+// cannot reach.
+func Local(st cluster.Status) []*Item {
+	items := reported(st.ID, st.Report)
+	for _, m := range st.Members {
+		if m.Missing {
+			items = append(items, hizov1.NodeUnreachable.Failure(m.ID, st.ID+" cannot reach the node.",
+				"hizo cluster status"))
+		}
+	}
+	return items
+}
+
+// Quorum returns the conditions of the set of voters. The status must be the leader's.
+func Quorum(st cluster.Status) []*Item {
+	voters, working := countVoters(st), 0
+	for _, m := range st.Members {
+		if m.Voter && m.UnreachableFor == 0 && !m.Quarantined && !m.Report.GetDiskFull() {
+			working++
+		}
+	}
+	switch spare := working - (voters/2 + 1); {
+	case spare <= 0 && working < voters:
+		return []*Item{hizov1.ClusterFaultTolerance.Failure("", fmt.Sprintf(
+			"Degraded: %d of %d voters work, so the next node failure will lose quorum.", working, voters), members)}
+	case spare <= 0:
+		return []*Item{hizov1.ClusterFaultTolerance.Warning("", fmt.Sprintf(
+			"Degraded: the next node failure will lose quorum. Voters: %d. Add nodes until there are three.", voters),
+			members)}
+	case voters%2 == 0:
+		return []*Item{hizov1.ClusterEvenVoters.Warning("", fmt.Sprintf(
+			"%d voters tolerate no more failures than %d. Add a voter, or demote one.", voters, voters-1), members)}
+	}
+	return nil
+}
+
+// Nodes returns the conditions of all members. The status must be the leader's. The result is not
+// complete if the leader has no report from a member yet, such as right after an election.
+func Nodes(st cluster.Status) (items []*Item, complete bool) {
+	complete = true
+	now, median := time.UnixMilli(st.Report.GetTime()), medianClockOffset(st)
+	level, web := uint32(0), false
+	for _, m := range st.Members {
+		level, web = max(level, m.Level), web || m.Report.GetServices().GetWeb()
+	}
+	for _, m := range st.Members {
+		if item := absence(m, now); item != nil {
+			items = append(items, item) // its other conditions are unknown, or follow from this one
+			continue
+		}
+		services := m.Report.GetServices()
+		complete = complete && services != nil
+		items = append(append(items, reported(m.ID, m.Report)...), membership(st, m, now)...)
+		if skew := m.ClockOffset - median; m.Report != nil && skew.Abs() > maxClockSkew {
+			items = append(items, hizov1.NodeClockSkew.Failure(m.ID, fmt.Sprintf(
+				"The node's clock differs from the other nodes' clocks by %v. Fix its time synchronization.",
+				skew.Round(time.Second)), members))
+		}
+		if m.Level < level {
+			items = append(items, hizov1.NodeOldVersion.Warning(m.ID,
+				"The node runs an older feature level than another node. Finish the upgrade.", members))
+		}
+		if web && m.Voter && services != nil && !services.GetWeb() {
+			items = append(items, hizov1.NodeWebDisabled.Warning(m.ID,
+				"The node's configuration has no section web, so the web UI is down while this node leads.", members))
+		}
+	}
+	return items, complete
+}
+
+// absence returns the reason why a member takes no part in the cluster, or nil.
+func absence(m cluster.MemberStatus, now time.Time) *Item {
+	switch {
+	case m.Quarantined:
+		return hizov1.NodeQuarantined.Warning(m.ID,
+			"The node is quarantined. Lift the quarantine, or remove the node.", members)
+	case !m.Approved:
+		return hizov1.NodeUnapproved.Warning(m.ID,
+			"The node has joined, and waits for a SecurityEngineer to approve it.", members)
+	case m.UnreachableFor > 0:
+		return hizov1.NodeUnreachable.Failure(m.ID, "The leader cannot reach the node.", members).
+			Since(now.Add(-m.UnreachableFor).UnixMilli())
+	}
+	return nil
+}
+
+// membership returns the conditions that the leader knows without the member's report.
+func membership(st cluster.Status, m cluster.MemberStatus, now time.Time) (items []*Item) {
+	switch {
+	case !m.Voter && !m.NonVoter:
+		items = append(items, hizov1.NodeJoining.Warning(m.ID,
+			"The node is approved, and becomes a voter when it has caught up.", members))
+	case m.Voter && !m.NonVoter && !m.HasShare && (st.Threshold > 0 || countVoters(st) >= 3):
+		items = append(items, hizov1.NodeNoShare.Warning(m.ID,
+			"The voter holds no share of the root key, so it cannot help to unseal other nodes.", members))
+	}
+	if m.Behind > maxLag {
+		items = append(items, hizov1.NodeLagging.Failure(m.ID, fmt.Sprintf(
+			"The node is %v behind the leader. Check its disk and its network.", m.Behind.Round(time.Second)), members))
+	}
+	if cert, err := cluster.ParseCertificate(m.ClientCert); err == nil && cert.NotAfter.Sub(now) < certificateWarning {
+		items = append(items, hizov1.NodeCertificateExpiring.Warning(m.ID,
+			"The node's certificate was not renewed, and is valid until "+request.FormatTime(cert.NotAfter.UnixMilli())+
+				". The leader's log says why.", members))
+	}
+	return items
+}
+
+func countVoters(st cluster.Status) (n int) {
+	for _, m := range st.Members {
+		if m.Voter {
+			n++
+		}
+	}
+	return n
+}
+
+// reported returns the conditions in a node's report about itself. The report may be nil.
+func reported(id string, r *cluster.Report) (items []*Item) {
+	const status, webRequest = "hizo cluster status", "hizod web-request --config FILE"
+	if r.GetSealed() {
+		items = append(items, hizov1.NodeSealed.Failure(id, "The node is sealed, and serves no requests.", status))
+	}
+	if r.GetSealFailing() {
+		items = append(items, hizov1.NodeSealFailing.Failure(id,
+			"The node's seal (HSM, TPM or key file) fails. Do not restart the node: it could not unseal.", status))
+	}
+	if r.GetDiskLow() {
+		text := "The node's disk is nearly full."
+		if r.GetDiskFull() {
+			text = "The node's disk is full."
+		}
+		items = append(items, hizov1.NodeDiskLow.Failure(id, text+" Free space in the file system of data_dir.", status))
+	}
+	if r.GetSnapshotOverdue() {
+		items = append(items, hizov1.NodeSnapshotOverdue.Warning(id,
+			"The node's Raft log grows without a snapshot. Its log says why.", status))
+	}
+	switch s := r.GetServices(); {
+	case !s.GetWeb():
+	case !s.GetWebServing():
+		items = append(items, hizov1.NodeWebCertificateInvalid.Failure(id,
+			"The node's web certificate is missing, invalid or expired, so it cannot serve the web UI.", webRequest))
+	case s.GetWebReloadFailed():
+		items = append(items, hizov1.NodeWebCertificateInvalid.Warning(id,
+			"The file web.certificate is unusable. The node serves an earlier certificate until it restarts.", webRequest))
+	case s.GetWebExpires() != 0 && s.GetWebExpires()*1000-r.GetTime() < webWarning.Milliseconds():
+		items = append(items, hizov1.NodeWebCertificateExpiring.Warning(id,
+			"The node's web certificate expires at "+request.FormatTime(s.GetWebExpires()*1000)+".", webRequest))
+	}
+	return items
+}
+
+// medianClockOffset returns the median offset of the members' clocks from the leader's. Comparing
+// with it names the leader, and not all others, if only the leader's clock is wrong. Of two middle
+// values it picks the one closer to the leader's clock.
+func medianClockOffset(st cluster.Status) time.Duration {
+	var offsets []time.Duration
+	for _, m := range st.Members {
+		if m.Report != nil && m.Approved && !m.Quarantined {
+			offsets = append(offsets, m.ClockOffset)
+		}
+	}
+	if len(offsets) == 0 {
+		return 0
+	}
+	slices.Sort(offsets)
+	low, high := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]
+	if low.Abs() < high.Abs() {
+		return low
+	}
+	return high
+}

@@ -1,0 +1,286 @@
+package overview
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/encryptedvar"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/attention"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Thresholds of the conditions. docs/status.md documents them.
+const (
+	day = 24 * time.Hour
+
+	maxTimeAhead     = time.Minute
+	caWarning        = 365 * day
+	tamperedFor      = time.Hour
+	expiryWarning    = 14 * day
+	stuckKeyRotation = 6 * time.Hour
+	oldBackup        = 2 * day
+	maxSinkLag       = 2 * time.Hour // archives batch records for up to an hour
+	maxUnsigned      = time.Minute
+	breakGlassFor    = day
+
+	burstSize   = 10 // this many denials of one identity within burstWindow count as a burst
+	burstWindow = 10 * time.Minute
+	// burstRecords is how many recent audit records are searched for bursts of denials.
+	burstRecords = 5000
+)
+
+const maxErrorText = 1024 // in bytes
+
+// age returns how long ago a cluster time in Unix milliseconds was.
+func (s *survey) age(at int64) time.Duration { return time.Duration(s.Now-at) * time.Millisecond }
+
+func (s *survey) checkCluster() error {
+	s.add(attention.Quorum(s.status)...)
+	clock := time.UnixMilli(s.status.Report.GetTime())
+	if ahead := time.UnixMilli(s.Store.Time()).Sub(clock); ahead > maxTimeAhead {
+		s.add(hizov1.ClusterTimeAhead.Failure("", fmt.Sprintf(
+			"Cluster time is %v ahead of the nodes' clocks. Until they catch up, nothing expires and no schedule runs.",
+			ahead.Round(time.Minute)), "hizo cluster correct-time --reason TEXT"))
+	}
+	ca, err := cluster.ParseCertificate(s.Cluster.CA)
+	if err == nil && ca.NotAfter.Sub(clock) < caWarning {
+		s.add(hizov1.ClusterCAExpiring.Warning("",
+			"The cluster's CA is valid until "+request.FormatTime(ca.NotAfter.UnixMilli())+".", "hizo cluster status"))
+	}
+	return err
+}
+
+func (s *survey) checkNodes() error {
+	items, complete := attention.Nodes(s.status)
+	s.add(items...)
+	if at := s.Gate.LastForged(); at != 0 && s.age(at) < tamperedFor {
+		s.add(hizov1.NodeTampered.Failure(s.status.ID,
+			"A record on the node's disk was changed outside the cluster. Quarantine the node, and read the audit log.",
+			"hizo cluster quarantine "+s.status.ID).Since(at))
+	}
+	if !complete {
+		return errNotPolled
+	}
+	return nil
+}
+
+func (s *survey) checkRotations() error {
+	for _, r := range s.Store.RotationsAfter("", "") {
+		name, graceEnds := r.Vault+"/"+r.Path, r.Attempt.Promoted+r.Grace
+		status := "hizo rotation status " + name
+		switch {
+		case r.Failure != "":
+			s.add(hizov1.RotationFailing.Failure(name, "The rotation fails: "+r.Failure, status).Since(r.FailedAt))
+		case r.Overdue(s.Now):
+			s.add(hizov1.RotationOverdue.Failure(name, "The scheduled rotation has not started.", status).
+				Since(r.NextRun))
+		case r.Attempt.State == fsm.RotationPromoted && r.Wait && graceEnds <= s.Now:
+			if n := len(s.Store.Lagging(r.Vault, r.Path, r.Attempt.Version)); n > 0 {
+				s.add(hizov1.RotationBlocked.Warning(name, fmt.Sprintf(
+					"The rotation is held up. Consumers that still use the old value: %d.", n), status).Since(graceEnds))
+			}
+		}
+		if r.DryRunFailure != "" {
+			s.add(hizov1.RotationDryRunFailed.Warning(name, "The last dry run failed: "+r.DryRunFailure,
+				"hizo rotation test "+name).Since(r.DryRunAt))
+		}
+		if r.Paused {
+			s.add(hizov1.RotationPaused.Warning(name, "The rotation is paused.", "hizo rotation resume "+name))
+		}
+	}
+	return nil
+}
+
+func (s *survey) checkLeases() error {
+	irrevocable, _ := s.Store.IrrevocableLeases("", scanBatch)
+	for _, l := range irrevocable {
+		s.add(hizov1.LeaseIrrevocable.Failure(l.Principal,
+			fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
+			"hizo lease failed list"))
+	}
+	return nil
+}
+
+func (s *survey) checkPipelines() (err error) {
+	for name, p := range s.pipelinesAfter("") {
+		for _, v := range p.Variables {
+			switch item := s.expiringVariable(name, v); {
+			case item == nil:
+			case s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}):
+				s.add(item)
+			default:
+				err = errHidden
+			}
+		}
+	}
+	return err
+}
+
+func (s *survey) expiringVariable(pipeline string, v fsm.PipelineVariable) *attention.Item {
+	encrypted, err := encryptedvar.Parse(string(v.Encrypted))
+	if err != nil {
+		return nil // the variable has no stored encrypted value
+	}
+	what, show, expires := "The encrypted variable "+v.Name, "hizo pipeline show "+pipeline, encrypted.Expires*1000
+	switch {
+	case s.Now >= expires:
+		return hizov1.PipelineVariableExpiring.Failure(pipeline, what+" has expired. Encrypt it again.", show).
+			Since(expires)
+	case s.Now >= expires-expiryWarning.Milliseconds():
+		return hizov1.PipelineVariableExpiring.Warning(pipeline,
+			what+" expires at "+request.FormatTime(expires)+". Encrypt it again.", show)
+	}
+	return nil
+}
+
+func (s *survey) checkKeys() error {
+	for _, k := range s.Store.KeyRotations() {
+		if k.Due != 0 && s.age(k.Due) > stuckKeyRotation {
+			s.add(hizov1.KeyRotationStuck.Failure(k.Name, "The key rotation has not finished. The leader's log says why.",
+				"hizo cluster schedule list").Since(k.Due))
+		}
+	}
+	next, current := s.Store.KeyHolderSets()
+	if set := cmp.Or(next, current); set != nil && slices.Contains(set.Confirmed, 0) {
+		confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
+		s.add(hizov1.KeySharesUnconfirmed.Warning("", fmt.Sprintf("%d of %d key holders have confirmed their new share.",
+			len(confirmed), len(set.Recipients)), "hizo operator shares").Since(set.Proposed))
+	}
+	return nil
+}
+
+func (s *survey) checkBackups() error {
+	const create = "hizo backup create"
+	last, _ := s.Store.LastBackup()
+	if s.Backups != nil {
+		// Another leader may have made a backup since this node's last attempt.
+		if f := s.Backups.LastFailure(); f != nil && f.Time.UnixMilli() > last.Verified {
+			text := "The last backup failed."
+			if destination, ok := errors.AsType[*scheduler.DestinationError](f.Err); ok {
+				text = "The last backup failed: " + request.Truncate(destination.Error(), maxErrorText)
+			}
+			s.add(hizov1.BackupFailing.Failure("", text, create).Since(f.Time.UnixMilli()))
+		}
+	}
+	if s.status.Development {
+		return nil
+	}
+	for _, m := range s.status.Members {
+		if services := m.Report.GetServices(); m.Voter && services != nil && !services.GetBackups() {
+			s.add(hizov1.BackupNotConfigured.Warning(m.ID, "No backups are made while this node leads. "+
+				"Set backup.directory or backup.s3 in its configuration, and restart it.", "hizod check --config FILE"))
+		}
+	}
+	switch {
+	case s.Backups == nil: // `hizo backup create` would fail, and the item above says what to do
+	case last.Verified == 0:
+		s.add(hizov1.BackupOverdue.Warning("", "The cluster has no verified backup.", create))
+	case s.age(last.Verified) > oldBackup:
+		s.add(hizov1.BackupOverdue.Warning("", "The newest verified backup is more than two days old.", create).
+			Since(last.Verified))
+	}
+	return nil
+}
+
+func (s *survey) checkSinks() error {
+	const status = "hizo audit sink status"
+	running := s.Sinks.Statuses()
+	for _, have := range s.Store.Sinks() {
+		st := running[have.Name]
+		switch next := max(st.Cursor.Next, s.Store.SinkCursor(have.Name).Next); {
+		case st.Error != "":
+			s.add(hizov1.SinkFailing.Failure(have.Name, "The audit sink fails: "+st.Error, status).Since(st.FailingSince))
+		case sink.Lag(s.Store, next) > maxSinkLag:
+			s.add(hizov1.SinkLagging.Failure(have.Name, "The audit sink is more than two hours behind.", status))
+		}
+	}
+	for _, c := range s.Store.SinkChanges() {
+		text := c.By +
+			" has proposed to change an audit sink or the retention. A second user has to confirm or cancel that."
+		if c.Confirmation.By != "" {
+			text = "A change of an audit sink or the retention takes effect at " +
+				request.FormatTime(c.Confirmation.Due) + ", unless it is canceled."
+		}
+		s.add(hizov1.SinkChangePending.Warning(c.ID, text, "hizo audit sink list"))
+	}
+	return nil
+}
+
+func (s *survey) checkCheckpoints() error {
+	signed, _ := s.Store.LatestCheckpoint()
+	if lag := sink.Lag(s.Store, signed.Size); lag > maxUnsigned {
+		s.add(hizov1.CheckpointStalled.Failure("",
+			"The audit log grows without signed checkpoints. A node that does not sign says why in its log.",
+			"hizo cluster status").Since(s.Store.Time() - lag.Milliseconds()))
+	}
+	return nil
+}
+
+func (s *survey) checkIssuers() error {
+	trust, err := s.Federation.Load(federation.State{Store: s.Store, Verify: s.VerifyMAC})
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(trust.Issuers)) {
+		if why := trust.Issuers[name].Probe(); why != "" {
+			s.add(hizov1.IssuerUnreachable.Failure(name, "The issuer's keys cannot be fetched: "+why+".",
+				"hizo auth issuer list"))
+		}
+	}
+	why, err := s.ProbeSSO(s.View)
+	if why != "" {
+		s.add(hizov1.IssuerUnreachable.Failure("", "The single sign-on provider's keys cannot be fetched: "+why+".",
+			"hizo auth sso show"))
+	}
+	return err
+}
+
+func (s *survey) checkAccess() error {
+	if !s.status.Development && s.Store.SecurityEngineers() == 1 {
+		s.add(hizov1.AccessOneEngineer.Warning("",
+			"Only one SecurityEngineer is enabled. If that user is locked out, key holders have to enroll another.",
+			"hizo role grant SecurityEngineer NAME"))
+	}
+	if access, _ := s.Store.Access(); access.Enrolled != 0 && s.age(access.Enrolled) < breakGlassFor {
+		s.add(hizov1.AccessBreakGlass.Warning("", "Key holders enrolled a SecurityEngineer. Check that this was intended.",
+			"hizo audit search --action access.enroll").Since(access.Enrolled))
+	}
+	return nil
+}
+
+// checkDenials finds the identities with many recent denials.
+func (s *survey) checkDenials() error {
+	end := s.Store.AuditSize()
+	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}
+	counts, first := map[string]uint32{}, map[string]int64{}
+	for rec, err := range s.Store.AuditFind(s.ctx, newest, fsm.AuditQuery{
+		Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied },
+	}) {
+		if err != nil {
+			return err
+		}
+		if s.age(rec.Time) <= burstWindow {
+			counts[rec.Principal] += max(1, rec.Count)
+			first[rec.Principal] = min(rec.Time, cmp.Or(first[rec.Principal], rec.Time))
+		}
+	}
+	for _, who := range slices.Sorted(maps.Keys(counts)) {
+		if counts[who] >= burstSize {
+			s.add(hizov1.DenialsBurst.Warning(who, fmt.Sprintf("Denied %d times within ten minutes.", counts[who]),
+				"hizo audit search --decision denied").Since(first[who]))
+		}
+	}
+	return nil
+}

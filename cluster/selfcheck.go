@@ -1,0 +1,121 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/clock"
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+const (
+	selfCheckInterval = 2 * time.Second
+	selfCheckTimeout  = 2 * time.Second
+	// A snapshot is overdue when the log after the last one exceeds both this size and twice
+	// Config.SnapshotBytes.
+	overdueSnapshotBytes = 512 << 20
+)
+
+// selfCheck holds the results of the checks that can block. They run in the background, so that a
+// node can respond to the leader's health poll while its seal or a file system hangs.
+type selfCheck struct {
+	checkServices atomic.Pointer[func() *Services]
+
+	services        atomic.Pointer[Services]
+	sealFailures    atomic.Int64 // consecutive failed health checks
+	snapshotOverdue atomic.Bool
+	missing         atomic.Pointer[[]string] // voters that did not respond while there was no leader
+}
+
+func (c *selfCheck) isMissing(id string) bool {
+	missing := c.missing.Load()
+	return missing != nil && slices.Contains(*missing, id)
+}
+
+// ReportServices sets the function that describes the services of this node for its Report. The
+// node calls it now, and then every two seconds.
+func (n *Node) ReportServices(check func() *Services) {
+	n.self.checkServices.Store(&check)
+	n.self.services.Store(check())
+}
+
+// report returns this node's health without blocking.
+func (n *Node) report() *Report {
+	disk := n.replica.Disk.Status()
+	return &Report{
+		Time: n.cfg.Clock().UnixMilli(), Sealed: n.keys.Sealed(), DiskLow: disk.Low, DiskFull: disk.Full,
+		// Ignore a single failure, because the seal reconnects by itself after losing its session.
+		SealFailing:     n.self.sealFailures.Load() >= 2,
+		SnapshotOverdue: n.self.snapshotOverdue.Load(), Services: n.self.services.Load(),
+	}
+}
+
+// selfCheckLoop updates n.self until the node closes.
+func (n *Node) selfCheckLoop() {
+	for range replica.Every(n.replica.Ctx, selfCheckInterval) {
+		if check := n.self.checkServices.Load(); check != nil {
+			n.self.services.Store((*check)())
+		}
+		index, _ := n.replica.Snapshots.Newest()
+		n.self.snapshotOverdue.Store(
+			int64(n.replica.Logs.BytesAfter(index)) > max(overdueSnapshotBytes, 2*n.cfg.SnapshotBytes))
+		n.self.missing.Store(new(n.findMissingVoters()))
+
+		ctx, cancel := context.WithTimeout(n.replica.Ctx, selfCheckTimeout)
+		if err := n.cfg.Seal.Healthy(ctx); err == nil || errors.Is(err, seal.ErrBusy) {
+			n.self.sealFailures.Store(0)
+		} else {
+			n.self.sealFailures.Add(1)
+		}
+		cancel()
+	}
+}
+
+// findMissingVoters returns the other voters that do not respond. While there is a leader it calls
+// nobody and returns nil, because the leader polls all members.
+func (n *Node) findMissingVoters() []string {
+	if n.replica.Leader().ID != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.replica.Ctx, selfCheckTimeout)
+	defer cancel()
+	return replica.Without(replica.MapConcurrently(replica.Without(n.replica.Voters(), n.cfg.ID), func(id string) string {
+		if _, err := n.peers.Client(id).Status(ctx, &peerpb.StatusRequest{Brief: true}); err != nil {
+			return id
+		}
+		return ""
+	}), "")
+}
+
+func servesWeb(r *Report) bool { return r.GetServices().GetWebServing() }
+
+// runWebLeaderTask transfers leadership while this leader cannot serve the web UI and a healthy
+// voter can. Followers forward browsers to the leader, so the web UI would be down on all nodes.
+func (n *Node) runWebLeaderTask(ctx context.Context) {
+	const pause, afterTransfer = 500 * time.Millisecond, 10 * time.Second
+	for range replica.Every(ctx, pause) {
+		if own := n.self.services.Load(); own == nil || own.GetWebServing() {
+			continue
+		}
+		voters := n.replica.Voters()
+		if i := slices.IndexFunc(voters, n.couldServeWeb); i >= 0 {
+			n.membership.Leadership.TryTransfer(ctx, "this leader cannot serve the web UI", voters[i])
+			replica.Pause(ctx, afterTransfer) // a failed transfer delays requests, so retry rarely
+		}
+	}
+}
+
+// couldServeWeb reports whether a voter can serve the web UI, and has no reason of its own to
+// transfer leadership again.
+func (n *Node) couldServeWeb(id string) bool {
+	m, _ := n.store.Member(id)
+	o := n.membership.Observed(id)
+	return replica.IsTrusted(m) && !m.NonVoter && servesWeb(o.Report) &&
+		!o.Report.GetSealed() && !o.Report.GetSealFailing() && !o.Report.GetDiskLow() &&
+		o.ClockOffset.Abs() < clock.MaxSkew/2 && n.membership.Health.StableFor(id, 0, time.Now())
+}

@@ -1,0 +1,72 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// NodeStatus is one node's response to a status request.
+type NodeStatus struct {
+	Addr   string
+	Status *hizov1.StatusResponse // nil if Err is set
+	Err    error
+}
+
+// QueryNodes asks all configured addresses for their status concurrently. It needs no leader.
+func (s *Session) QueryNodes(ctx context.Context) ([]NodeStatus, error) {
+	cfg, err := s.Config()
+	if err != nil {
+		return nil, err
+	}
+	cfg.Timeout = min(cfg.Timeout, 5*time.Second)
+	cfg.Patience = time.Second
+	path, err := s.TokenPath()
+	if err != nil {
+		return nil, err
+	}
+	cfg.Token = client.TokenFile(path)
+	all, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer all.Close()
+	nodes := make([]NodeStatus, len(all.Addrs()))
+	done := make(chan struct{})
+	for i, addr := range all.Addrs() {
+		go func() {
+			nodes[i] = queryNode(ctx, all, cfg, addr)
+			done <- struct{}{}
+		}()
+	}
+	for range nodes {
+		<-done
+	}
+	return nodes, nil
+}
+
+func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr string) NodeStatus {
+	n := NodeStatus{Addr: addr}
+	one, err := all.Node(addr)
+	if err != nil {
+		n.Err = err
+		return n
+	}
+	defer one.Close()
+	n.Status, n.Err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
+	if client.IsReason(n.Err, hizov1.ReasonUnauthenticated) || client.IsReason(n.Err, hizov1.ReasonPermissionDenied) {
+		// The token has expired or is not allowed to read the full status. Retry without a token to
+		// get the status fields that are public.
+		cfg.Token, cfg.Addrs = nil, []string{addr}
+		public, err := client.New(cfg)
+		if err != nil {
+			n.Err = err
+			return n
+		}
+		defer public.Close()
+		n.Status, n.Err = public.Cluster().Status(ctx, &hizov1.StatusRequest{})
+	}
+	return n
+}
