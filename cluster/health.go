@@ -25,13 +25,6 @@ type SealHealth struct {
 // Failing reports whether the device hangs or returns errors.
 func (h SealHealth) Failing() bool { return !h.FailingSince.IsZero() }
 
-func (h SealHealth) failingFor() time.Duration {
-	if !h.Failing() {
-		return 0
-	}
-	return time.Since(h.FailingSince)
-}
-
 const (
 	sealCheckInterval = time.Second
 	sealCheckTimeout  = 2 * time.Second

@@ -62,9 +62,9 @@ func (l *lab) checkReports(failing bool) {
 	warnings := must(l.Login("alice").Cluster().Status(l.T.Context(), &hizov1.StatusRequest{})).GetWarnings()
 	for _, m := range l.Leader().Status().Members {
 		warned := slices.ContainsFunc(warnings, func(w string) bool { return strings.Contains(w, "seal of "+m.ID) })
-		if m.UnreachableFor > 0 || m.SealFailingFor > 0 != failing || warned != failing {
-			l.T.Fatalf("%s: unreachable for %v, seal failing for %v, warnings %q", m.ID, m.UnreachableFor,
-				m.SealFailingFor, warnings)
+		if m.UnreachableFor > 0 || m.Report.GetSealFailing() != failing || warned != failing {
+			l.T.Fatalf("%s: unreachable for %v, seal failing: %v, warnings %q", m.ID, m.UnreachableFor,
+				m.Report.GetSealFailing(), warnings)
 		}
 	}
 	for _, n := range l.Nodes {

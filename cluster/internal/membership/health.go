@@ -143,6 +143,7 @@ func (h *HealthTracker) LagOf(id string, now time.Time) time.Duration {
 // RunHealthTask polls the members while this node leads.
 func (mm *Manager) RunHealthTask(ctx context.Context) {
 	mm.Health.Reset()
+	mm.observations.Clear()
 	for range replica.Every(ctx, healthInterval) {
 		var ids []string
 		for _, m := range mm.store.Members() {
@@ -156,19 +157,13 @@ func (mm *Manager) RunHealthTask(ctx context.Context) {
 
 func (mm *Manager) fetchApplied(ctx context.Context, id string) (uint64, error) {
 	m, _ := mm.store.Member(id)
+	sent := mm.cfg.Clock()
 	status, err := mm.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
 	if err != nil {
+		mm.observations.Delete(id)
 		return 0, err
 	}
+	mm.observe(id, status.Report, sent, mm.cfg.Clock())
 	mm.offeredKeys.Store(string(m.Key), status.ServingKey)
-	mm.sealFailures.Store(id, time.Duration(status.SealFailingMs)*time.Millisecond)
 	return status.Applied, nil
-}
-
-// SealFailingFor returns how long a member's seal device had been failing at the leader's last
-// successful poll, or 0.
-func (mm *Manager) SealFailingFor(id string) time.Duration {
-	v, _ := mm.sealFailures.Load(id)
-	d, _ := v.(time.Duration)
-	return d
 }

@@ -31,8 +31,9 @@ type Manager struct {
 
 	// offeredKeys maps a member's identity key to the public TLS key (PKIX) for which the member
 	// wants a certificate. See renewCertificate.
-	offeredKeys  sync.Map
-	sealFailures sync.Map // the results of SealFailingFor, by member ID
+	offeredKeys sync.Map
+
+	observations sync.Map // member ID to the Observation of the last health poll, if that succeeded
 	// member list that this node received when it joined; nil if it has not joined
 	seeds atomic.Pointer[seedFile]
 

@@ -171,7 +171,7 @@ func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	})
 	found := replica.MapConcurrently(ids, func(id string) Candidate {
 		status, err := lt.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
-		if err != nil || status.DiskLow || status.SealFailingMs > 0 {
+		if err != nil || status.DiskLow || status.Report.GetSealFailing() {
 			return Candidate{}
 		}
 		return Candidate{
