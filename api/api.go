@@ -49,6 +49,7 @@ import (
 type Node interface {
 	server.Node
 	cluster.Node
+	health.Node
 }
 
 // Limits bound request sizes, request rates and the resources that clients may hold. Zero values

@@ -170,6 +170,10 @@ func (n *Node) Initialized() bool { return n.replica.Initialized() }
 // only committing a record proves leadership.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
+// Stalled returns an error if Raft's main loop, the state machine or the proposer has stopped
+// making progress. It never blocks, whereas other methods of a stalled node may.
+func (n *Node) Stalled() error { return n.replica.Stalled() }
+
 // Keys returns the node's key manager.
 func (n *Node) Keys() KeyManager { return n.keys }
 
@@ -199,8 +203,8 @@ func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func(
 	if err := n.checkLevel(cmd); err != nil {
 		return fsm.Result{}, err
 	}
-	if n.replica.Disk.RejectProposals.Load() && n.IsLeader() {
-		return fsm.Result{}, ErrDiskFull
+	if err := n.replica.Disk.Admit(func() bool { return n.store.MayUseReserve(&cmd) }); err != nil && n.IsLeader() {
+		return fsm.Result{}, err
 	}
 	if _, correct := cmd.Body.(*fsm.ClockCorrect); correct {
 		return n.clock.CorrectTime(ctx, cmd)

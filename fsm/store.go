@@ -32,7 +32,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -65,6 +67,8 @@ type Options struct {
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
+	// Room, if set, returns an error if a compaction must not write this many more bytes.
+	Room func(size int64) error
 
 	Metrics prometheus.Registerer // if nil, no metrics are registered
 }
@@ -104,6 +108,8 @@ type Store struct {
 
 	changed, notable, emitted broadcast
 	waiters                   waiters
+
+	deletedValues atomic.Uint64 // see Garbage
 
 	exporting sync.Mutex // allows one Export at a time
 
@@ -157,8 +163,8 @@ func Open(opts Options) (*Store, error) {
 	}
 	s.cache = db.NewCache(opts.CacheBytes)
 	s.dir = &db.Dir{
-		FS: opts.FS, Path: opts.Dir, Log: s.log, Halt: s.halt,
-		AppendOnly: append(auditlog.AppendOnlyPrefixes(), prefixRequest),
+		FS: opts.FS, Path: opts.Dir, Log: s.log, Halt: s.halt, Room: opts.Room,
+		Separate: slices.Concat([]string{prefixData}, auditlog.AppendOnlyPrefixes(), []string{prefixRequest}),
 	}
 	name, err := s.dir.Current(func(d *db.DB) (empty bool, _ error) {
 		position, err := loadPosition(db.Pebble(d))
@@ -198,6 +204,15 @@ func (s *Store) Close() error {
 	defer s.mu.Unlock()
 	flushed := db.Pebble(s.db).Flush()
 	return errors.Join(flushed, db.Pebble(s.db).Close())
+}
+
+// Progress reports whether the store is between two writes, and returns the index of the last
+// applied entry. It blocks while readers would block.
+func (s *Store) Progress() (idle bool, applied uint64) {
+	if idle = s.applying.TryLock(); idle {
+		s.applying.Unlock()
+	}
+	return idle, s.Position().Index
 }
 
 // switchDatabase makes d the store's current database, and loads its state. The caller must hold

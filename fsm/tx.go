@@ -121,6 +121,9 @@ func (t *tx) commit() {
 		o := t.overlay[name]
 		if o == nil {
 			t.must(batchOf(t).Delete([]byte(name), nil))
+			if strings.HasPrefix(name, prefixData) {
+				s.deletedValues.Add(1)
+			}
 			continue
 		}
 		data := encodeObject(o)

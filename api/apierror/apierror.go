@@ -220,7 +220,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonDiskFull: {
 		code: codes.Unavailable,
-		next: "the leader's disk is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",
+		next: "the leader's disk is nearly full, and no other voter has room: an administrator can still log in and free space (docs/runbooks/full-disks.md)",
 		errs: []error{cluster.ErrDiskFull},
 	},
 	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: the node's log says more"},

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/ratelimit"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
@@ -215,7 +216,7 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	if l.DenialReason != "" {
 		rejection = cmp.Or(l.DenialError, errFederated())
 	}
-	if !g.limiter.MayAuditFailedLogin(a.origin.addr) {
+	countOnly := func() error {
 		g.throttle.count(countKey{
 			principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail(),
 		}, a.origin.addr, l.Account.String())
@@ -225,6 +226,9 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 			return err
 		}
 		return rejection
+	}
+	if !g.limiter.MayAuditFailedLogin(a.origin.addr) {
+		return countOnly()
 	}
 	resource, reads := knownAccount(a.Store, l.Account.String()), a.readSet()
 	if resource != l.Account.String() {
@@ -238,6 +242,9 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	}
 	audit.Decision, audit.Detail = fsm.Failed, l.detail()
 	result, err := g.node.Propose(ctx, fsm.Command{Principal: anonymousText, Reads: reads, Audits: []fsm.Audit{audit}})
+	if errors.Is(err, cluster.ErrDiskFull) {
+		return countOnly() // the count is audited once there is space again
+	}
 	if err != nil {
 		return err
 	}
@@ -302,6 +309,9 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 		}
 	}
 	result, err := g.node.Propose(ctx, cmd)
+	if errors.Is(err, cluster.ErrDiskFull) {
+		g.countUndecided(a, l, err) // this error tells the client that its credential is valid
+	}
 	if err != nil {
 		return nil, err
 	}

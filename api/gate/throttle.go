@@ -277,7 +277,9 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 				for _, c := range group {
 					g.throttle.add(c.countKey, c.tally)
 				}
-				g.log.Warn("counts of rejected requests could not be recorded yet", "error", err)
+				if !errors.Is(err, cluster.ErrDiskFull) { // a line every second could fill the same disk
+					g.log.Warn("counts of rejected requests could not be recorded yet", "error", err)
+				}
 			}
 		}
 	}

@@ -34,7 +34,7 @@ const ServerName = "cluster.hizo.internal"
 // Service names that the gRPC health service accepts in addition to the API's services.
 const (
 	HealthReady  = "hizo.ready"  // the node is an unsealed cluster member and knows the leader
-	HealthLive   = "hizo.live"   // the process responds
+	HealthLive   = "hizo.live"   // the process responds, and the node is not stalled
 	HealthLeader = "hizo.leader" // the node is ready and is the leader
 )
 

@@ -1,7 +1,6 @@
 package observe
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -19,6 +18,7 @@ const (
 	Leaderless     = "leaderless"
 	Behind         = "behind"
 	DiskFull       = "disk-full"
+	Stalled        = "stalled"
 )
 
 // Reason is one reason why a node is not ready. Text says how to resolve it.
@@ -78,7 +78,9 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 			"the leader %s has not reported its applied index for %s: this node may be partitioned from it",
 			st.Leader.ID, silent.Round(time.Second))
 	}
-	if d := st.Disk; d.Low {
+	// A node with little space leads only if no voter has more. It stays ready, so that
+	// administrators can reach it through a load balancer to free space.
+	if d := st.Disk; d.Low && !st.IsLeader || d.Full {
 		addReason(DiskFull, "%s", d.Describe())
 	}
 	r.Ready = len(r.Reasons) == 0
@@ -104,13 +106,12 @@ func (s *Server) Readiness() Readiness {
 		}
 		return r
 	}
+	if err := node.Stalled(); err != nil { // check this first, because other calls may block
+		return Readiness{Node: s.cfg.Node, Reasons: []Reason{{Stalled, err.Error()}}}
+	}
 	late, silent := s.lag.behind(node.Applied())
 	return evaluateReadiness(node.Status(), late, silent)
 }
-
-// livenessTimeout is how long the liveness check waits to read the state. A healthy node needs far
-// less, because it holds the state's lock only while it applies one log entry.
-const livenessTimeout = 3 * time.Second
 
 // Health is the response of /healthz.
 type Health struct {
@@ -121,43 +122,14 @@ type Health struct {
 
 // healthz reports whether the process is working. It ignores problems that a restart would not fix,
 // such as a sealed node, a lost quorum or a full disk.
-func (s *Server) healthz(w http.ResponseWriter, req *http.Request) {
-	h := Health{Alive: true, Node: s.cfg.Node}
+func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
+	h, code := Health{Alive: true, Node: s.cfg.Node}, http.StatusOK
 	if node := s.node.Load(); node != nil && !s.stopping.Load() {
-		h.Alive = s.isResponsive(req.Context(), node)
-	}
-	code := http.StatusOK
-	if !h.Alive {
-		code, h.Text = http.StatusServiceUnavailable, "the state machine is unresponsive: restart this node"
+		if err := node.Stalled(); err != nil {
+			h.Alive, h.Text, code = false, err.Error(), http.StatusServiceUnavailable
+		}
 	}
 	writeJSON(w, code, h)
-}
-
-// isResponsive reports whether the node's applied index can be read within livenessTimeout.
-// Concurrent probes share one read, so goroutines do not pile up on a node that hangs.
-func (s *Server) isResponsive(ctx context.Context, node *attached) bool {
-	ctx, cancel := context.WithTimeout(ctx, livenessTimeout)
-	defer cancel()
-	s.probe.mu.Lock()
-	done := s.probe.done
-	if done == nil {
-		done = make(chan struct{})
-		s.probe.done = done
-		go func() {
-			node.Applied()
-			s.probe.mu.Lock()
-			s.probe.done = nil
-			s.probe.mu.Unlock()
-			close(done)
-		}()
-	}
-	s.probe.mu.Unlock()
-	select {
-	case <-done:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 func writeJSON(w http.ResponseWriter, code int, body any) {

@@ -3,6 +3,7 @@ package observe_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -11,7 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/observe"
+	"github.com/hizo/hizo/api/service/health"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
@@ -146,41 +151,35 @@ func TestOnlyReadsAndOnlyItsPaths(t *testing.T) {
 	}
 }
 
-// If access to a node's state hangs, the liveness check fails. Further probes must not pile up
-// behind the hung one.
-func TestHangingStateIsNotAlive(t *testing.T) {
-	c := clustertest.New(t, clustertest.Options{Nodes: 1})
-	node := &hanging{Node: c.Nodes[0].Node, release: make(chan struct{}), asked: make(chan struct{}, 16)}
+// A stalled node fails every probe, although its other methods block.
+func TestStalledNodeFailsEveryProbe(t *testing.T) {
 	s := listen(t, "n1")
-	s.Attach(node, nil, nil)
-	for range 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		if s.IsResponsive(ctx) {
-			t.Error("a hanging state was called alive")
+	s.Attach(stalled{}, nil, nil)
+	for _, path := range []string{"/healthz", "/readyz"} {
+		if code, body := get(t, s, path); code != http.StatusServiceUnavailable || !strings.Contains(body, "stuck") {
+			t.Errorf("%s returned %d: %s", path, code, body)
 		}
-		cancel()
 	}
-	c.Await("the question", func() bool { return len(node.asked) > 0 })
-	if n := len(node.asked); n != 1 {
-		t.Errorf("%d questions at once", n)
+	if _, body := get(t, s, "/metrics"); !strings.Contains(body, `hizo_not_ready{reason="stalled"} 1`) {
+		t.Errorf("the metrics do not show the stall:\n%s", body)
 	}
-	close(node.release)
-	if !s.IsResponsive(t.Context()) {
-		t.Error("not alive any more once the state responds")
+	service := health.New(health.Config{Node: stalled{}, Context: t.Context()})
+	for _, name := range []string{"", hizov1.HealthLive, hizov1.HealthReady, hizov1.HealthLeader} {
+		r, err := service.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{Service: name})
+		if r.GetStatus() != grpc_health_v1.HealthCheckResponse_NOT_SERVING {
+			t.Errorf("gRPC health of %q: %v, %v", name, r, err)
+		}
 	}
 }
 
-// hanging is a node whose Store method blocks until the test releases it.
-type hanging struct {
-	*cluster.Node
-	asked   chan struct{}
-	release chan struct{}
-}
+// stalled is a stalled node. Its methods that read the state panic, because they could block.
+type stalled struct{ *cluster.Node }
 
-func (h *hanging) Store() *fsm.Store {
-	h.asked <- struct{}{}
-	<-h.release
-	return h.Node.Store()
+func (stalled) Stalled() error { return errors.New("stuck") }
+
+func (stalled) LeaderPosition(ctx context.Context) (uint64, error) {
+	<-ctx.Done()
+	return 0, ctx.Err()
 }
 
 // Connections to the monitoring port are limited, because they use the node's file descriptors.

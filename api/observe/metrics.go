@@ -20,6 +20,10 @@ func (s *Server) handler() http.Handler {
 	own := prometheus.NewRegistry()
 	own.MustRegister(collector{s}, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	own.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "hizo_stderr_dropped_lines_total",
+		Help: "Log lines dropped because standard error was blocked, too slow or failing.",
+	}, func() float64 { return float64(s.cfg.DroppedLines()) }))
 	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.GathererFunc(s.gatherNode)}, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog: scrapeLog{s},
@@ -27,10 +31,10 @@ func (s *Server) handler() http.Handler {
 }
 
 // gatherNode gathers the metrics that were passed to Attach. It returns none while the node is
-// starting or stopping, so that a scrape cannot block on the node.
+// starting, stopping or stalled, so that a scrape cannot block on the node.
 func (s *Server) gatherNode() ([]*dto.MetricFamily, error) {
 	node := s.node.Load()
-	if node == nil || node.metrics == nil || s.stopping.Load() {
+	if node == nil || node.metrics == nil || s.stopping.Load() || node.Stalled() != nil {
 		return nil, nil
 	}
 	return node.metrics.Gather()
@@ -62,7 +66,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	g.collectReadiness(r)
 	g.collectSeal(&s.sealHealth)
 	node := s.node.Load()
-	if node == nil || s.stopping.Load() {
+	if node == nil || s.stopping.Load() || node.Stalled() != nil {
 		return
 	}
 	g.set("hizo_lag_seconds",
@@ -101,7 +105,7 @@ func oneIf(b bool) int {
 func (g gauges) collectReadiness(r Readiness) {
 	g.setBool("hizo_ready", "1 if /readyz returns 200.", r.Ready)
 	reasons := map[string]int{
-		Starting: 0, Stopping: 0, NotInitialized: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0,
+		Starting: 0, Stopping: 0, NotInitialized: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0, Stalled: 0,
 	}
 	for _, reason := range r.Reasons {
 		reasons[reason.Reason] = 1

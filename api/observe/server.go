@@ -30,6 +30,7 @@ import (
 // Node is the observed node. *cluster.Node implements it.
 type Node interface {
 	Status() cluster.Status
+	Stalled() error
 	LeaderPosition(ctx context.Context) (uint64, error)
 	Store() *fsm.Store
 }
@@ -44,6 +45,8 @@ type Config struct {
 	Version string
 	Logger  *slog.Logger
 	Clock   func() time.Time // defaults to time.Now
+	// DroppedLines returns the number of log lines that the process has dropped. It may be nil.
+	DroppedLines func() uint64
 }
 
 // Server serves probes and metrics. It starts before the node, so that a liveness probe does not
@@ -60,10 +63,6 @@ type Server struct {
 
 	node     atomic.Pointer[attached]
 	stopping atomic.Bool
-	probe    struct {
-		mu   sync.Mutex
-		done chan struct{} // closed when the running liveness check finishes; nil if none runs
-	}
 
 	ctx     context.Context // canceled before the node closes
 	cancel  context.CancelFunc
@@ -87,6 +86,9 @@ func Listen(cfg Config) (*Server, error) {
 	}
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
+	}
+	if cfg.DroppedLines == nil {
+		cfg.DroppedLines = func() uint64 { return 0 }
 	}
 	l, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel"
@@ -46,6 +48,7 @@ type Traces struct {
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
 	parents  propagation.TraceContext
+	tls      *collectorTLS // nil if the connection is plaintext
 }
 
 // Limits of the queue of spans for the collector.
@@ -64,21 +67,15 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 			Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: spansWithin,
 		}),
 	}
+	var secure *collectorTLS
 	if cfg.Plaintext {
 		options = append(options, otlptracegrpc.WithInsecure())
 	} else {
-		secure := &tls.Config{MinVersion: tls.VersionTLS12}
-		if cfg.CAFile != "" {
-			pem, err := os.ReadFile(cfg.CAFile)
-			if err != nil {
-				return nil, fmt.Errorf("observe.traces.ca_file: %w", err)
-			}
-			secure.RootCAs = x509.NewCertPool()
-			if !secure.RootCAs.AppendCertsFromPEM(pem) {
-				return nil, fmt.Errorf("observe.traces.ca_file: %s holds no PEM certificate", cfg.CAFile)
-			}
+		secure = &collectorTLS{TransportCredentials: credentials.NewTLS(nil), caFile: cfg.CAFile}
+		if err := secure.load(); err != nil {
+			return nil, fmt.Errorf("observe.traces.ca_file: %w", err)
 		}
-		options = append(options, otlptracegrpc.WithTLSCredentials(credentials.NewTLS(secure)))
+		options = append(options, otlptracegrpc.WithTLSCredentials(secure))
 	}
 	exporter, err := otlptracegrpc.New(ctx, options...)
 	if err != nil {
@@ -100,7 +97,48 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 			AttributeValueLengthLimit: 128, AttributeCountLimit: 8, EventCountLimit: 0, LinkCountLimit: 0,
 		}),
 	)
-	return &Traces{provider: provider, tracer: provider.Tracer("github.com/hizo/hizo")}, nil
+	return &Traces{provider: provider, tracer: provider.Tracer("github.com/hizo/hizo"), tls: secure}, nil
+}
+
+// ReloadCA rereads TracesConfig.CAFile for new connections. After an error, the old certificates
+// stay in use.
+func (t *Traces) ReloadCA() error {
+	if t.tls == nil {
+		return nil
+	}
+	return t.tls.load()
+}
+
+// collectorTLS is the TLS configuration for the collector, with replaceable CA certificates.
+type collectorTLS struct {
+	credentials.TransportCredentials
+	caFile string
+	roots  atomic.Pointer[x509.CertPool] // nil selects the system's CAs
+}
+
+func (c *collectorTLS) load() error {
+	if c.caFile == "" {
+		return nil
+	}
+	pem, err := os.ReadFile(c.caFile)
+	if err != nil {
+		return err
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		return fmt.Errorf("%s holds no PEM certificate", c.caFile)
+	}
+	c.roots.Store(roots)
+	return nil
+}
+
+func (c *collectorTLS) Clone() credentials.TransportCredentials { return c }
+
+func (c *collectorTLS) ClientHandshake(
+	ctx context.Context, authority string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	current := credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12, RootCAs: c.roots.Load()})
+	return current.ClientHandshake(ctx, authority, conn)
 }
 
 // Begin implements gate.Tracer.

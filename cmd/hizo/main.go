@@ -44,6 +44,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/command/version"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/workload"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
@@ -108,12 +109,16 @@ func execute(args []string) int {
 		c.Format = "json"
 	}
 	// Cancel the context on a signal, except for `run` and `agent`, which forward signals to their
-	// child process.
+	// child process. These two keep running, so they must not wait for standard error.
 	s.Ctx = context.Background()
 	if name := strings.Fields(command.Command())[0]; name != "run" && name != "agent" {
 		var stop context.CancelFunc
 		s.Ctx, stop = signal.NotifyContext(s.Ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 		defer stop()
+	} else {
+		daemon.CaptureOutput()
+		s.Queue = daemon.Log
+		defer s.Flush()
 	}
 	defer s.Close()
 	// Provide a *client.Client to each command whose Run method takes one. If the client cannot be

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/backup/s3"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/fsm"
 )
@@ -29,10 +31,24 @@ func openDestination(c config.Backup) (backup.Destination, error) {
 }
 
 // newBackups returns the backup scheduler, or nil if no destination is configured.
-func newBackups(c config.Backup, log *slog.Logger, metrics prometheus.Registerer) (*scheduler.Scheduler, error) {
+func newBackups(
+	c config.Backup, log *slog.Logger, metrics prometheus.Registerer, settings *reload.Set,
+) (*scheduler.Scheduler, error) {
 	destination, err := openDestination(c)
 	if err != nil || destination == nil {
 		return nil, err
+	}
+	if bucket, ok := destination.(*s3.Bucket); ok && c.S3.CAFile != "" {
+		current := new(reloadableBucket)
+		current.Store(bucket)
+		settings.Add("backup.s3.ca_file", func() error {
+			bucket, err := s3.Open(c.S3.ClientConfig())
+			if err == nil {
+				current.Store(bucket)
+			}
+			return err
+		})
+		destination = current
 	}
 	return scheduler.New(scheduler.Config{
 		Destination: destination, Schedule: c.Schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(),
@@ -47,6 +63,28 @@ func newBackups(c config.Backup, log *slog.Logger, metrics prometheus.Registerer
 		},
 	})
 }
+
+// reloadableBucket is a backup destination whose bucket can be replaced. Transfers that have begun
+// continue with the old one.
+type reloadableBucket struct{ atomic.Pointer[s3.Bucket] }
+
+func (b *reloadableBucket) Create(ctx context.Context, name string) (backup.File, error) {
+	return b.Load().Create(ctx, name)
+}
+
+func (b *reloadableBucket) Open(ctx context.Context, name string) (io.ReadCloser, error) {
+	return b.Load().Open(ctx, name)
+}
+
+func (b *reloadableBucket) List(ctx context.Context) ([]backup.Entry, error) {
+	return b.Load().List(ctx)
+}
+
+func (b *reloadableBucket) Remove(ctx context.Context, name string) error {
+	return b.Load().Remove(ctx, name)
+}
+
+func (b *reloadableBucket) String() string { return b.Load().String() }
 
 // backupAdapter lets the API server use the backup scheduler to create backups of this node.
 type backupAdapter struct {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
@@ -58,6 +59,7 @@ func main() {
 		fatal(usageError(err))
 	}
 	flags.Dev.JSON = flags.JSON
+	defer daemon.Log.Flush()
 	if err := ctx.Run(output{stdout: os.Stdout, json: flags.JSON}); err != nil {
 		fatal(err)
 	}
@@ -81,7 +83,13 @@ func fatal(err error) {
 		code = coded.ExitCode()
 	}
 	if text := err.Error(); text != "" {
-		fmt.Fprintln(os.Stderr, "hizod:", text)
+		fmt.Fprintln(daemon.Log, "hizod:", text)
 	}
+	exit(code)
+}
+
+// exit ends the process after a short wait for queued log lines.
+func exit(code int) {
+	daemon.Log.Flush()
 	os.Exit(code)
 }

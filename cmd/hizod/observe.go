@@ -12,7 +12,9 @@ import (
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // observability holds the server for probes and metrics, and the trace exporter. Each is nil if it
@@ -26,7 +28,7 @@ type observability struct {
 // costs more than the call itself.
 const defaultSample = 0.01
 
-func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err error) {
+func startObserving(cfg *config.Config, log *slog.Logger, settings *reload.Set) (o observability, err error) {
 	if t := cfg.Observe.Traces; t != nil {
 		sample := defaultSample
 		if t.Sample != nil {
@@ -39,12 +41,16 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err 
 		if err != nil {
 			return o, err
 		}
+		if t.CAFile != "" {
+			settings.Add("observe.traces.ca_file", o.traces.ReloadCA)
+		}
 	}
 	if cfg.Observe.Listen == "" {
 		return o, nil
 	}
 	s, err := observe.Listen(observe.Config{
 		Listen: cfg.Observe.Listen, Node: cfg.Node, Version: about.Build(), Logger: log,
+		DroppedLines: daemon.Log.Dropped,
 	})
 	if err != nil {
 		return o, errors.Join(err, o.Close())

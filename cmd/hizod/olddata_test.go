@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 )
 
@@ -69,7 +70,7 @@ func TestPrereleaseDataIsRejected(t *testing.T) {
 	restore := restoreCmd{Backup: backups[0], Trust: c.path("trust"), TrustOutput: c.path("new-trust"), Waive: "a test"}
 	before := readTree(t, c.root)
 	for name, err := range map[string]error{
-		"server":                     serve(t.Context(), c.config, log),
+		"server":                     serve(t.Context(), c.config, log, new(reload.Set)),
 		"recover":                    new(recoverCmd).recover(t.Context(), c.config, log, quiet),
 		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log, quiet),
 		"restore into the directory": recovery.CheckRestorable(c.config.DataDir),
@@ -187,7 +188,7 @@ func (c *oldCluster) start(t *testing.T, config *config.Config) *client.Client {
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() {
-		done <- serve(ctx, config, slog.New(slog.DiscardHandler))
+		done <- serve(ctx, config, slog.New(slog.DiscardHandler), new(reload.Set))
 		close(done)
 	}()
 	t.Cleanup(func() {

@@ -11,7 +11,9 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // output prints the result of a command as text or, with --json, as one JSON object.
@@ -54,7 +56,20 @@ func (o output) logger(c config.Log) *slog.Logger {
 	if o.json {
 		c.Format = "json"
 	}
-	return c.NewLogger(os.Stderr)
+	return c.NewLogger(os.Stderr, new(slog.LevelVar))
+}
+
+// daemonize prepares a command that keeps running: SIGHUP reloads the given settings. It returns a
+// logger that never blocks, and its level. Call daemon.CaptureOutput first.
+func (o output) daemonize(c config.Log, settings *reload.Set) (*slog.Logger, *slog.LevelVar) {
+	if o.json {
+		c.Format = "json"
+	}
+	daemon.Log.JSON.Store(c.Format == "json")
+	level := new(slog.LevelVar)
+	log := c.NewLogger(daemon.Log, level)
+	daemon.HandleSignals(func() { settings.Reload(log) })
+	return log, level
 }
 
 // versionFlag is --version. Unlike kong.VersionFlag, it respects --json.

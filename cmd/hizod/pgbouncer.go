@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,10 +11,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -37,15 +41,18 @@ type pgbouncerCmd struct {
 const companionConnections = 64
 
 func (c *pgbouncerCmd) Run(out output) error {
+	daemon.CaptureOutput()
 	listener, err := net.Listen("tcp", c.Listen)
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
-	return c.serve(listener, out.logger(config.Log{Level: "info"}))
+	settings := new(reload.Set)
+	log, _ := out.daemonize(config.Log{Level: "info"}, settings)
+	return c.serve(listener, log, settings)
 }
 
-func (c *pgbouncerCmd) serve(listener net.Listener, log *slog.Logger) error {
+func (c *pgbouncerCmd) serve(listener net.Listener, log *slog.Logger, settings *reload.Set) error {
 	if c.NoTLS != (c.TLSCert == "") || c.NoTLS != (c.TLSKey == "") {
 		return errors.New("give either --tls-cert and --tls-key, or --no-tls")
 	}
@@ -84,5 +91,20 @@ func (c *pgbouncerCmd) serve(listener net.Listener, log *slog.Logger) error {
 	if c.NoTLS {
 		return server.Serve(listener)
 	}
-	return server.ServeTLS(listener, c.TLSCert, c.TLSKey)
+	var certificate atomic.Pointer[tls.Certificate]
+	load := func() error {
+		loaded, err := tls.LoadX509KeyPair(c.TLSCert, c.TLSKey)
+		if err == nil {
+			certificate.Store(&loaded)
+		}
+		return err
+	}
+	if err := load(); err != nil {
+		return err
+	}
+	settings.Add("--tls-cert", load)
+	server.TLSConfig = &tls.Config{
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return certificate.Load(), nil },
+	}
+	return server.ServeTLS(listener, "", "")
 }

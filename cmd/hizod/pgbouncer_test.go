@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 )
 
 func TestCompanionSharesItsConnections(t *testing.T) {
@@ -20,7 +22,7 @@ func TestCompanionSharesItsConnections(t *testing.T) {
 	}
 	defer listener.Close()
 	companion := &pgbouncerCmd{AuthFile: file, KeyFile: file, NoTLS: true}
-	go func() { _ = companion.serve(listener, slog.New(slog.DiscardHandler)) }()
+	go func() { _ = companion.serve(listener, slog.New(slog.DiscardHandler), new(reload.Set)) }()
 	responded := func(from string, tries int) (n int) {
 		for range tries {
 			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp",

@@ -22,7 +22,9 @@ import (
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
 )
@@ -35,21 +37,32 @@ type serverCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
 }
 
-// Run serves until SIGINT or SIGTERM.
+// Run serves until SIGINT or SIGTERM. SIGHUP reloads the log level and the certificate files.
 func (c *serverCmd) Run(out output) error {
+	daemon.CaptureOutput()
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
+	settings := new(reload.Set)
+	log, level := out.daemonize(cfg.Log, settings)
+	settings.Add("log.level", func() error {
+		now, err := config.Load(c.Config)
+		if err == nil {
+			now.Log.SetLevel(level)
+		}
+		return err
+	})
 	limitMemory()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return serve(ctx, cfg, out.logger(cfg.Log))
+	return serve(ctx, cfg, log, settings)
 }
 
 // serve runs one node. It starts the components in dependency order and stops them in reverse: the
-// probe port, the seal, the peer port, the node, the client port.
-func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error) {
+// probe port, the seal, the peer port, the node, the client port. It adds the certificate files to
+// `settings`.
+func serve(ctx context.Context, cfg *config.Config, log *slog.Logger, settings *reload.Set) (err error) {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
@@ -57,7 +70,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		return fmt.Errorf("data_dir: %w", err)
 	}
 	manager := newNotifier(log)
-	watch, err := startObserving(cfg, log)
+	watch, err := startObserving(cfg, log, settings)
 	if err != nil {
 		return err
 	}
@@ -90,7 +103,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	}
 	metrics := prometheus.NewRegistry()
 	leases := newLeases(log)
-	backups, err := newBackups(cfg.Backup, log, metrics)
+	backups, err := newBackups(cfg.Backup, log, metrics, settings)
 	if err != nil {
 		return err
 	}
@@ -141,7 +154,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if cfg.VaultAPI != nil {
 		serving.Vault = vaultOptions(cfg).New
 	}
-	if serving.Web, err = newWeb(ctx, cfg, s, log); err != nil {
+	if serving.Web, err = newWeb(ctx, cfg, s, log, settings); err != nil {
 		return err
 	}
 	serving.Tracer = watch.Tracer()

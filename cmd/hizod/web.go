@@ -15,12 +15,15 @@ import (
 	"github.com/hizo/hizo/api/web"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
 )
 
 // newWeb returns the configuration of the web UI, or nil if the web UI is disabled.
-func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logger) (*api.WebConfig, error) {
+func newWeb(
+	ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logger, settings *reload.Set,
+) (*api.WebConfig, error) {
 	if cfg.Web == nil {
 		return nil, nil
 	}
@@ -40,7 +43,9 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 		if err != nil {
 			return nil, err
 		}
-		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
+		certificate := &webCertificate{Web: cfg.Web, key: key, log: log}
+		conf.Certificate = certificate.get
+		settings.Add("web.certificate", certificate.reload)
 		// Load the certificate now, so that any problem is logged at startup. Ignore the error,
 		// because the node must serve API clients even if the web UI has no certificate.
 		_, _ = conf.Certificate()

@@ -108,7 +108,11 @@ type webCertificate struct {
 func (w *webCertificate) get() (*tls.Certificate, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	before := w.good
 	err := w.read()
+	if w.good != before {
+		w.log.Info("the web UI has a certificate", "name", w.Name, "expires", w.good.Leaf.NotAfter)
+	}
 	if err == nil {
 		w.problem = ""
 	} else if w.problem != err.Error() {
@@ -120,6 +124,13 @@ func (w *webCertificate) get() (*tls.Certificate, error) {
 		return nil, err
 	}
 	return w.good, nil
+}
+
+// reload reads the file now, and returns an error if it cannot be used.
+func (w *webCertificate) reload() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.read()
 }
 
 func (w *webCertificate) read() error {
@@ -150,6 +161,5 @@ func (w *webCertificate) read() error {
 			cert.Leaf.NotAfter.Format(time.RFC3339))
 	}
 	w.text, w.good = text, cert
-	w.log.Info("the web UI has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
+	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
@@ -88,7 +89,7 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 	must(err)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error)
-	go func() { ended <- serve(ctx, cfg, slog.New(slog.DiscardHandler)) }()
+	go func() { ended <- serve(ctx, cfg, slog.New(slog.DiscardHandler), new(reload.Set)) }()
 	defer func() { stop(); must(<-ended) }()
 	browser := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true, ForceAttemptHTTP2: true,
@@ -147,7 +148,7 @@ web: {listen: ':3', name: hizo.example, certificate: %[1]s/web.pem}}`, t.TempDir
 	defer s.Close()
 	key, err := webKey(t.Context(), s, cfg.DataDir)
 	must(err)
-	page, err := newWeb(t.Context(), cfg, s, log)
+	page, err := newWeb(t.Context(), cfg, s, log, new(reload.Set))
 	must(err)
 	now := time.Now().Truncate(time.Second)
 	for _, from := range []time.Time{now, now.AddDate(0, 0, 1), now.AddDate(0, 0, -1)} {
@@ -162,7 +163,7 @@ web: {listen: ':3', name: hizo.example, certificate: %[1]s/web.pem}}`, t.TempDir
 	}
 
 	must(os.Truncate(filepath.Join(cfg.DataDir, webKeyFile), 40))
-	if page, err = newWeb(t.Context(), cfg, s, log); err != nil {
+	if page, err = newWeb(t.Context(), cfg, s, log, new(reload.Set)); err != nil {
 		t.Fatalf("a damaged key stops the node: %v", err)
 	}
 	if _, err := page.Certificate(); err == nil {

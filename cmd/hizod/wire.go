@@ -191,6 +191,10 @@ func openNode(
 		CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
 		Development:  cfg.Development, Clock: cfg.Clock, Logger: log, Metrics: metrics,
 		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Seeds: func() []string { return cfg.Peers.Seeds },
+		Exit: func(code int, why error) {
+			log.Error("this node stops", "error", why)
+			exit(code)
+		},
 	}
 	if cfg.Gossip.Listen != "" {
 		start, err := gossipStarter(cfg.Gossip, log)

@@ -72,7 +72,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} is short of disk and does not lead'
-          description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, nothing is written.'
+          description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, only administrators are served: docs/runbooks/full-disks.md.'
       - alert: HizoDiskFillingUp
         expr: 'predict_linear(hizo_disk_free_bytes[6h], 24 * 3600) < hizo_disk_reserve_bytes'
         for: 30m

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
@@ -55,6 +56,8 @@ type Store struct {
 	log     *slog.Logger
 	keep    int
 	room    func(int64) error
+
+	transferred atomic.Uint64
 
 	mu         sync.Mutex
 	stored     []*Meta // newest first
@@ -121,7 +124,7 @@ func Open(opts Options) (*Store, error) {
 		s.lastNumber = max(s.lastNumber, snap.Number)
 	}
 	s.sort()
-	s.reap()
+	s.reap(s.keep)
 	return s, nil
 }
 
@@ -176,12 +179,23 @@ func (s *Store) sort() {
 	})
 }
 
-// reap removes all but the newest Options.Keep snapshots. It skips snapshots that are being read.
-// The caller must hold mu, except during Open.
-func (s *Store) reap() {
+// RemoveOlder removes all snapshots except the newest one and those that are being read.
+func (s *Store) RemoveOlder() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reap(1)
+}
+
+// Transferred returns how many reads and writes of snapshot streams there have been. It never
+// blocks.
+func (s *Store) Transferred() uint64 { return s.transferred.Load() }
+
+// reap removes all but the newest `keep` snapshots. It skips snapshots that are being read. The
+// caller must hold mu, except during Open.
+func (s *Store) reap(keep int) {
 	kept := s.stored[:0]
 	for i, snap := range s.stored {
-		if i < s.keep || s.pins[snap.ID] > 0 {
+		if i < keep || s.pins[snap.ID] > 0 {
 			kept = append(kept, snap)
 			continue
 		}
@@ -255,7 +269,7 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.pins[id]++
 	return snap.raftMeta(), &streamReader{
 		fs: s.fs, dir: s.fs.PathJoin(s.dir, id, filesDir), header: snap.Header(), files: snap.Manifest.Files,
-		done: func() { s.unpin(id) },
+		done: func() { s.unpin(id) }, reads: &s.transferred,
 	}, nil
 }
 
@@ -265,7 +279,7 @@ func (s *Store) unpin(id string) {
 	if s.pins[id]--; s.pins[id] == 0 {
 		delete(s.pins, id)
 	}
-	s.reap()
+	s.reap(s.keep)
 }
 
 // Create implements raft.SnapshotStore. For a local snapshot, the state machine's Persist method
@@ -333,7 +347,7 @@ func (s *Store) publish(k *Sink) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.reap()
+	s.reap(s.keep)
 	return nil
 }
 
@@ -388,6 +402,7 @@ func (k *Sink) Write(p []byte) (int, error) {
 		}()
 	}
 	n, err := k.pipe.Write(p)
+	k.snaps.transferred.Add(1)
 	return n, err
 }
 

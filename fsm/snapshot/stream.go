@@ -9,6 +9,7 @@ import (
 	"hash"
 	"io"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
@@ -262,9 +263,13 @@ type streamReader struct {
 	open   vfs.File
 	left   int64
 	done   func()
+	reads  *atomic.Uint64 // counts the calls of Read; may be nil
 }
 
 func (r *streamReader) Read(p []byte) (int, error) {
+	if r.reads != nil {
+		r.reads.Add(1)
+	}
 	for {
 		if len(r.header) > 0 {
 			n := copy(p, r.header)

@@ -1,7 +1,7 @@
 // Package health implements the gRPC health protocol for load balancers and probes. Its calls need
-// no token and are not audited. The status is SERVING if the node is initialized, is unsealed and
-// knows a leader. That applies to each service, and to the server as a whole (the empty service
-// name).
+// no token and are not audited. The status is SERVING if the node is initialized, is unsealed,
+// knows a leader and is not stalled. That applies to each service, and to the server as a whole
+// (the empty service name).
 package health
 
 import (
@@ -25,6 +25,7 @@ import (
 type Node interface {
 	Initialized() bool
 	TermBegun() bool
+	Stalled() error
 	Leader() (cluster.LeaderInfo, bool)
 	Keyring() (*keyring.Keyring, error)
 }
@@ -60,11 +61,12 @@ func (s *Service) ready() bool {
 
 // check returns the status of a service, and false if there is no such service.
 func (s *Service) check(service string) (grpc_health_v1.HealthCheckResponse_ServingStatus, bool) {
-	serving := s.ready()
+	live := s.node.Stalled() == nil
+	serving := live && s.ready()
 	switch service {
 	case "", hizov1.HealthReady:
 	case hizov1.HealthLive:
-		serving = true
+		serving = live
 	case hizov1.HealthLeader:
 		serving = serving && s.node.TermBegun()
 	default:

@@ -21,8 +21,9 @@ import (
 // ballast, so that other programs cannot use that space. In this table, "free" is the free space,
 // and "avail" is the free space plus the ballast:
 //
-//	avail < reserve        Low: a leader transfers leadership to a voter with enough space, or
-//	                       rejects records if there is none. A follower continues.
+//	avail < reserve        Low: a leader transfers leadership to a voter with enough space, or else
+//	                       accepts only those of fsm.Store.MayUseReserve. A follower continues.
+//	                       Every node reclaims the space of deleted data (Replica.reclaim).
 //	free  < reserve / 8    The node deletes the ballast, and uses its space.
 //	avail < reserve / 4    Full: the node appends no commands to its log. Raft resends them later.
 //	                       The node still votes, which takes a few bytes. With a reserve below
@@ -42,7 +43,7 @@ const (
 )
 
 // ErrDiskFull means that the leader's disk is nearly full. Nothing was proposed.
-var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: free some space in the file system of its data_dir. The leader then goes on by itself")
+var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: an administrator can still log in and free space (docs/runbooks/full-disks.md)")
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
@@ -124,13 +125,8 @@ func (d *Disk) Measure() DiskStatus {
 		return was
 	}
 	d.failed = false
-	if d.ballastSize > 0 && free < d.reserve/8 {
-		if err := os.Remove(d.ballast); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			d.log.Error("the reserved disk space cannot be freed", "file", d.ballast, "error", err)
-		} else {
-			free, d.ballastSize = free+d.ballastSize, 0
-			d.log.Warn("this node uses its reserved disk space now")
-		}
+	if free < d.reserve/8 {
+		free += d.removeBallast()
 	}
 	now := DiskStatus{Free: free + d.ballastSize, Total: total, Reserve: d.reserve}
 	mark := d.reserve
@@ -162,6 +158,57 @@ func (d *Disk) Measure() DiskStatus {
 	}
 	d.status.Store(&now)
 	return now
+}
+
+// removeBallast deletes the placeholder file, and returns the number of bytes that this has freed.
+// The caller must hold d.mu.
+func (d *Disk) removeBallast() (freed uint64) {
+	if d.ballastSize == 0 {
+		return 0
+	}
+	if err := os.Remove(d.ballast); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		d.log.Error("the reserved disk space cannot be freed", "file", d.ballast, "error", err)
+		return 0
+	}
+	d.log.Warn("this node uses its reserved disk space now")
+	freed, d.ballastSize = d.ballastSize, 0
+	return freed
+}
+
+// makeRoom returns an error unless `size` bytes can be written, using the reserve. It deletes the
+// placeholder file if its space is needed.
+func (d *Disk) makeRoom(size uint64) error {
+	const margin = 1 << 20
+	s := d.Measure()
+	if s.Free < size+margin {
+		return fmt.Errorf("not enough disk space for %d MiB more: %s", (size+margin)>>20, s.Describe())
+	}
+	if s.Free < size+margin+d.reserve/2 {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.removeBallast()
+	}
+	return nil
+}
+
+// admitCompaction returns an error unless a compaction of the state may write `size` more bytes. It
+// leaves room for the snapshot that releases the files which the compaction has replaced.
+func (d *Disk) admitCompaction(size int64) error {
+	if d.reserve == 0 {
+		return nil
+	}
+	return d.makeRoom(uint64(size) + d.reserve/8)
+}
+
+// Admit returns ErrDiskFull if a leader must not propose a command for lack of disk space. It calls
+// mayUseReserve only if space is low. While the leader is still looking for a successor, other
+// commands can use up to a quarter of the reserve.
+func (d *Disk) Admit(mayUseReserve func() bool) error {
+	s := d.Status()
+	if s.Full || s.Low && (d.RejectProposals.Load() || s.Free < s.Reserve/4*3) && !mayUseReserve() {
+		return ErrDiskFull
+	}
+	return nil
 }
 
 // createBallast creates the placeholder file that holds reserved disk space, if the file system

@@ -59,13 +59,14 @@ type Proposer struct {
 	pool    sync.Pool
 	metrics *proposerMetrics
 
-	mu       sync.Mutex
-	state    proposerState
-	closeErr error // why the proposer is closed
-	queue    []*proposal
-	bytes    int
-	inflight map[*inflightEntry]struct{}
-	last     int64 // cluster time of the newest entry proposed
+	mu        sync.Mutex
+	state     proposerState
+	closeErr  error // why the proposer is closed
+	queue     []*proposal
+	bytes     int
+	inflight  map[*inflightEntry]struct{}
+	completed uint64 // number of entries that have committed or failed
+	last      int64  // cluster time of the newest entry proposed
 	// asks the leader to compare its clock with the voters' clocks; called at most once per call of
 	// OpenAt
 	jump    func()
@@ -456,6 +457,7 @@ func (p *Proposer) await(f *inflightEntry, future raft.ApplyFuture) {
 func (p *Proposer) releaseSlot(f *inflightEntry) {
 	p.mu.Lock()
 	delete(p.inflight, f)
+	p.completed++
 	if p.entryDone != nil {
 		close(p.entryDone)
 		p.entryDone = nil

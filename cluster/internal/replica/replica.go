@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -46,6 +47,7 @@ type Replica struct {
 	raftConfig *raft.Config
 	parallel   *ParallelLog // wrapper around Logs that Raft writes through
 	metrics    *eventMetrics
+	stalled    atomic.Pointer[error] // result of Stalled
 }
 
 // Open opens the storage in cfg.DataDir, and creates it if necessary. It does not start Raft. The
@@ -93,6 +95,7 @@ func (r *Replica) Start() (err error) {
 	r.registerGauges(cfg.Metrics)
 	r.Leaders.start(r.Raft, r.metrics.leaderChanges)
 	r.Background.Go(r.snapshotLoop)
+	r.Background.Go(r.watchdogLoop)
 	r.Background.Go(r.CatchUp.run)
 	return nil
 }

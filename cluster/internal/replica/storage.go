@@ -33,7 +33,7 @@ func CheckFormat(dataDir string) error {
 func (r *Replica) openStorage() (_ *Replica, err error) {
 	store, err := fsm.Open(fsm.Options{
 		Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level,
-		Metrics: r.Config.Metrics,
+		Metrics: r.Config.Metrics, Room: r.Disk.admitCompaction,
 	})
 	if _, newer := errors.AsType[*fsm.LevelError](err); newer {
 		return nil, err
@@ -74,10 +74,16 @@ func closeOnError(c io.Closer, err *error) {
 
 // snapshotLoop takes a snapshot whenever the log has grown by Config.SnapshotBytes, because Raft's
 // own trigger counts only entries. The loop also adjusts how many entries Raft keeps after a
-// snapshot, so that they fit in trailingBytes.
+// snapshot, so that they fit in trailingBytes. While disk space is low, it keeps fewer entries and
+// reclaims space.
 func (r *Replica) snapshotLoop() {
+	var reclaimed reclaimState
 	for range Every(r.Ctx, time.Second) {
-		trailing := min(r.Logs.EntriesWithin(trailingBytes), maxTrailing)
+		disk, keep := r.Disk.Status(), int64(trailingBytes)
+		if disk.Low {
+			keep = min(keep, int64(disk.Reserve/2))
+		}
+		trailing := min(r.Logs.EntriesWithin(keep), maxTrailing)
 		reload := r.Raft.ReloadableConfig()
 		if reload.TrailingLogs != trailing {
 			reload.TrailingLogs = trailing
@@ -85,7 +91,12 @@ func (r *Replica) snapshotLoop() {
 				r.Log.Warn("the number of entries that Raft keeps cannot be changed", "error", err)
 			}
 		}
-		if index, _ := r.Snapshots.Newest(); r.Logs.BytesAfter(index) < r.Config.SnapshotBytes {
+		if disk.Low && r.Initialized() {
+			r.reclaimIfDue(&reclaimed, keep)
+			continue
+		}
+		reclaimed = reclaimState{}
+		if r.bytesAfterSnapshot() < r.Config.SnapshotBytes {
 			continue
 		}
 		if err := r.Raft.Snapshot().Error(); err != nil {
@@ -93,4 +104,57 @@ func (r *Replica) snapshotLoop() {
 			r.Log.Info("no snapshot was taken; the node tries again", "error", err)
 		}
 	}
+}
+
+func (r *Replica) bytesAfterSnapshot() int64 {
+	index, _ := r.Snapshots.Newest()
+	return r.Logs.BytesAfter(index)
+}
+
+// reclaimState describes the last attempt to reclaim disk space.
+type reclaimState struct {
+	at      time.Time // zero if there was none since disk space became low
+	garbage fsm.Garbage
+	failed  bool
+}
+
+// reclaimIfDue reclaims disk space if there is new garbage, or if the log has grown by logBytes.
+// After a failure it waits for a minute, unless more values are deleted.
+func (r *Replica) reclaimIfDue(last *reclaimState, logBytes int64) {
+	garbage := r.Store.Garbage()
+	due := last.at.IsZero() || garbage != last.garbage || r.bytesAfterSnapshot() >= logBytes
+	if last.failed {
+		due = garbage.Values != last.garbage.Values || time.Since(last.at) >= time.Minute
+	}
+	if !due {
+		return
+	}
+	err := r.reclaim()
+	*last = reclaimState{at: time.Now(), garbage: garbage, failed: err != nil}
+	if err != nil && r.Ctx.Err() == nil {
+		r.Log.Warn("disk space could not be reclaimed yet: destroy more secret versions, or free other space",
+			"error", err)
+	}
+}
+
+// reclaim returns the space of deleted data to the file system, and truncates the log. It takes a
+// snapshot after each step of the compaction, because snapshots are hard links to the state's files:
+// a replaced file takes space until no snapshot has it.
+func (r *Replica) reclaim() error {
+	const maxFlush = 8 << 20 // size of the state's memtable, which a snapshot writes to the disk
+	for r.Ctx.Err() == nil {
+		r.Snapshots.RemoveOlder()
+		if err := r.Disk.makeRoom(uint64(min(r.bytesAfterSnapshot(), maxFlush))); err != nil {
+			return err
+		}
+		if err := AwaitFuture(r.Ctx, r.Raft.Snapshot()); err != nil {
+			r.metrics.snapshotFailures.Inc()
+			return err
+		}
+		r.Snapshots.RemoveOlder()
+		if more, err := r.Store.CompactDeleted(); err != nil || !more {
+			return err
+		}
+	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -129,6 +130,26 @@ func (d *DB) Compact(ranges []KeyRange) {
 	}()
 }
 
+// CompactTombstones finds an sstable in the range that has deletions, and compacts it into the
+// lower levels. It returns false if there is none. The range must be a prefix in Dir.Separate.
+func (d *DB) CompactTombstones(r KeyRange) (bool, error) {
+	levels, err := Pebble(d).SSTables(pebble.WithKeyRangeFilter(r.From, r.To), pebble.WithProperties())
+	if err != nil {
+		return false, err
+	}
+	for _, tables := range levels[:len(levels)-1] { // deletions in the last level hide no data
+		for _, t := range tables {
+			if t.Properties.NumDeletions > 0 {
+				// Compact only the sstables that span one key, because a compaction needs free space
+				// for all its output.
+				key := t.Smallest.UserKey
+				return true, Pebble(d).Compact(d.inUse, key, append(slices.Clone(key), 0), false)
+			}
+		}
+	}
+	return false, nil
+}
+
 // openPebble opens a database without a write-ahead log, because lost writes can be replayed from
 // the Raft log. A crash loses only whole batches, and only the newest ones. (A batch never spans
 // two memtables, and memtables are flushed in order.) Each batch records its Raft position, which
@@ -148,9 +169,12 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
 		DisableAutomaticCompactions: noCompactions,
 	}
+	if d.Room != nil {
+		opts.FS = limitedFS{d.FS, d.Room}
+	}
 	opts.TargetFileSizes[0] = 8 << 20
 	opts.Experimental.SpanPolicyFunc = func(key []byte) (pebble.SpanPolicy, []byte, error) {
-		return pebble.SpanPolicy{}, tableEnd(d.AppendOnly, key), nil
+		return pebble.SpanPolicy{}, tableEnd(d.Separate, key), nil
 	}
 	// Disable compression. The large values are ciphertext or hashes, which do not compress.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
@@ -187,10 +211,11 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 }
 
 // tableEnd returns the key at which Pebble must end an sstable that starts at the given key, or nil
-// for no limit. This puts each append-only key prefix into separate sstables. Otherwise each new
+// for no limit. This puts each of the key prefixes into separate sstables. Otherwise each new
 // sstable would overlap all older ones, and compactions would rewrite the audit log repeatedly.
-func tableEnd(appendOnly []string, key []byte) []byte {
-	for _, prefix := range appendOnly {
+// CompactTombstones also relies on it.
+func tableEnd(prefixes []string, key []byte) []byte {
+	for _, prefix := range prefixes {
 		for _, end := range []string{prefix, prefix + "\xff"} {
 			if string(key) < end {
 				return []byte(end)

@@ -32,9 +32,10 @@ type Dir struct {
 	Path string
 	Log  *slog.Logger
 	Halt func(error) // called when a flush fails or data is corrupt
-	// AppendOnly lists, in sorted order, the key prefixes under which each new key sorts after all
-	// existing keys.
-	AppendOnly []string
+	// Separate lists, in sorted order, the key prefixes that share no sstable with other keys.
+	Separate []string
+	// Room, if set, returns an error if a compaction must not write this many more bytes.
+	Room func(size int64) error
 }
 
 // Join returns the path of the named file or subdirectory in d.

@@ -66,3 +66,38 @@ func SyncDir(fsys vfs.FS, dir string) error {
 	}
 	return errors.Join(d.Sync(), d.Close())
 }
+
+// limitedFS makes a compaction fail before it fills the disk. A failed compaction is harmless,
+// whereas a flush that finds no space halts the node.
+type limitedFS struct {
+	vfs.FS
+	room func(size int64) error
+}
+
+func (l limitedFS) Unwrap() vfs.FS { return l.FS }
+
+func (l limitedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := l.FS.Create(name, category)
+	if err != nil || category != "pebble-compaction" {
+		return f, err
+	}
+	return &limitedFile{File: f, room: l.room}, nil
+}
+
+type limitedFile struct {
+	vfs.File
+	room    func(size int64) error
+	allowed int // bytes that may be written before room is called again
+}
+
+func (f *limitedFile) Write(p []byte) (int, error) {
+	const step = 256 << 10
+	if len(p) > f.allowed {
+		if err := f.room(int64(max(len(p), step))); err != nil {
+			return 0, err
+		}
+		f.allowed = max(len(p), step)
+	}
+	f.allowed -= len(p)
+	return f.File.Write(p)
+}

@@ -32,6 +32,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Agent delivers secrets to the files, the command and the sockets that its Config names.
@@ -366,7 +367,7 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
 		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop,
 		Grace: cfg.KillAfter.or(30 * time.Second),
-		Note:  a.note, Output: os.Stderr,
+		Note:  a.note, Output: daemon.CommandOutput(),
 	})
 	return result{status.ExitCode(), err}
 }

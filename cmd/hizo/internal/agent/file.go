@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // file is a file that the agent keeps up to date. One goroutine owns it.
@@ -109,7 +110,7 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout.or(reloadTimeout))
 	defer cancel()
 	cmd := exec.CommandContext(ctx, r.Command[0], r.Command[1:]...)
-	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+	cmd.Stdout, cmd.Stderr = daemon.CommandOutput(), daemon.CommandOutput()
 	cmd.Env = environ
 	cmd.WaitDelay = time.Second
 	return child.Run(cmd)

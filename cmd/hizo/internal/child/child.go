@@ -112,9 +112,14 @@ func (c *Child) Pid() int { return c.pid }
 // Done returns a channel that is closed when the child has exited and its output has been written.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
-// Status waits for the child to exit and returns its exit status.
+// Status waits for the child to exit and returns its exit status. If the child succeeded but some
+// of its masked output could not be written, the exit code is 1, because the child could not notice
+// that failure itself.
 func (c *Child) Status() Status {
 	<-c.exited
+	if c.status == (Status{}) && c.outputs.lost.Load() {
+		return Status{Code: 1}
+	}
 	return c.status
 }
 
@@ -152,6 +157,9 @@ func (c *Child) watch() {
 		c.supervisor.ended(c)
 		close(c.exited)
 		go func() {
+			if c.status.Signal == unix.SIGHUP {
+				c.outputs.terminating.Store(true)
+			}
 			c.outputs.drain()
 			close(c.done)
 		}()

@@ -3,13 +3,17 @@
 package child
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // drainAfter is how long to wait for more output after the child has exited. A process that the
@@ -22,6 +26,10 @@ type outputs struct {
 	read   atomic.Int64 // number of bytes read so far
 	from   []*os.File
 	to     []*os.File
+
+	writing     atomic.Int32 // number of writes to the output streams that are in progress
+	terminating atomic.Bool  // whether a signal has asked the job to end
+	lost        atomic.Bool  // whether output could not be written
 }
 
 // add registers a copy from this process's end of a pipe or PTY to an output stream. Copying begins
@@ -42,7 +50,7 @@ func (o *outputs) pipe(to *os.File) (*os.File, error) {
 
 func (o *outputs) start(p *mask.Patterns) {
 	for i, from := range o.from {
-		masker := p.Masker(o.to[i])
+		masker := p.Masker(stream{o, o.to[i]})
 		o.copies.Go(func() {
 			// The copy stops with EIO when the PTY closes, or with EPIPE when our own output is
 			// closed.
@@ -53,22 +61,65 @@ func (o *outputs) start(p *mask.Patterns) {
 	}
 }
 
+// stream writes masked output to an output stream of this process. It blocks while the stream does,
+// which slows the child down as if it wrote to the stream itself.
+type stream struct {
+	outputs *outputs
+	to      *os.File
+}
+
+func (s stream) Write(p []byte) (int, error) {
+	s.outputs.writing.Add(1)
+	defer s.outputs.writing.Add(-1)
+	n, err := s.to.Write(p)
+	for errors.Is(err, syscall.EAGAIN) { // another process has made the stream nonblocking
+		time.Sleep(groupPoll)
+		var more int
+		more, err = s.to.Write(p[n:])
+		n += more
+	}
+	if err == nil || errors.Is(err, syscall.EPIPE) {
+		return n, err
+	}
+	s.outputs.reportLoss(err)
+	// A pipe cannot pass these errors on to the child. Keep copying, because closing the pipe would
+	// kill the child with SIGPIPE, which a full disk does not do.
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG) {
+		return len(p), nil
+	}
+	return n, err
+}
+
+// reportLoss notes that output was lost, and prints the first cause.
+func (o *outputs) reportLoss(why error) {
+	if !o.lost.Swap(true) {
+		fmt.Fprintf(daemon.Log, "hizo: some output of the command is lost: %v\n", why)
+	}
+}
+
 // drain waits until all output is copied, or until no output has arrived for the drainAfter period.
+// It waits for a blocked output stream without a limit, unless a signal has asked the job to end.
 func (o *outputs) drain() {
 	drained := make(chan struct{})
 	go func() { o.copies.Wait(); close(drained) }()
 	tick := time.NewTicker(drainAfter)
 	defer tick.Stop()
-	for before := int64(-1); ; {
+	for before, wasBlocked := int64(-1), false; ; {
 		select {
 		case <-drained:
 			return
 		case <-tick.C:
-			now := o.read.Load()
-			if now == before {
+			now, blocked := o.read.Load(), o.writing.Load() > 0
+			switch {
+			case now != before:
+				before = now
+			case !blocked && !wasBlocked:
+				return
+			case blocked && o.terminating.Load():
+				o.reportLoss(errors.New("the run was asked to end, and nobody reads the output"))
 				return
 			}
-			before = now
+			wasBlocked = blocked
 		}
 	}
 }

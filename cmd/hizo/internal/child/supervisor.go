@@ -199,6 +199,15 @@ func (k *Supervisor) Forward(sig os.Signal) {
 	if !ok || c == nil {
 		return
 	}
+	exited := false
+	select {
+	case <-c.exited:
+		exited = true
+	default:
+	}
+	if n == unix.SIGTERM || n == unix.SIGINT || n == unix.SIGQUIT || n == unix.SIGHUP && exited {
+		c.outputs.terminating.Store(true)
+	}
 	switch {
 	case n == unix.SIGWINCH && c.pty != nil: // resizing the PTY makes the kernel send SIGWINCH to the child
 		c.resize()

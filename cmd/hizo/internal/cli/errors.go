@@ -40,7 +40,7 @@ func (s *Session) Fail(err error) int {
 	}
 	prefix := StyleOf(s.Stderr).red("hizo:") + " "
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
-		fmt.Fprintln(s.Stderr, prefix+Printable(line))
+		fmt.Fprintln(s.Log(), prefix+Printable(line))
 		// indent continuation lines, so that untrusted text cannot look like a separate message
 		prefix = "      "
 	}

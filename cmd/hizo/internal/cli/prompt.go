@@ -18,6 +18,7 @@ const MaxInput = 1 << 20
 // Ask prompts for a secret without echo. It restores the terminal even if a signal interrupts the
 // program.
 func (s *Session) Ask(prompt string) ([]byte, error) {
+	s.Flush()
 	fd := int(s.Stdin.Fd())
 	// Disable echo before printing the prompt. Otherwise keys typed before term.ReadPassword starts
 	// would be visible.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Globals are the flags of every command.
@@ -36,6 +38,7 @@ type Session struct {
 	Stdin        *os.File
 	Stdout       *os.File
 	Stderr       *os.File
+	Queue        *daemon.Queue  // if set, messages go through this queue instead of directly to Stderr
 	Pipeline     string         // VAULT/NAME of the pipeline selected by `hizo run --pipeline`
 	QueueTimeout time.Duration  // client.Config.QueueTimeout; set by commands that run in jobs
 	Client       *client.Client // created on first use
@@ -60,7 +63,7 @@ func (s *Session) Config() (client.Config, error) {
 		Pipeline: s.Pipeline, QueueTimeout: s.QueueTimeout,
 	}
 	if s.Flags.Verbose {
-		cfg.Logger = slog.New(slog.NewTextHandler(s.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		cfg.Logger = slog.New(slog.NewTextHandler(s.Log(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
 	ca, err := s.ReadCA()
 	cfg.CA = ca
@@ -156,7 +159,22 @@ func (s *Session) Note(format string, args ...any) {
 	if rest, ok := strings.CutPrefix(text, "warning:"); ok {
 		text = StyleOf(s.Stderr).yellow("warning:") + rest
 	}
-	fmt.Fprintln(s.Stderr, text)
+	fmt.Fprintln(s.Log(), text)
+}
+
+// Log returns the writer for messages on standard error.
+func (s *Session) Log() io.Writer {
+	if s.Queue != nil {
+		return s.Queue
+	}
+	return s.Stderr
+}
+
+// Flush waits briefly until the queued messages are written.
+func (s *Session) Flush() {
+	if s.Queue != nil {
+		s.Queue.Flush()
+	}
 }
 
 // Interactive reports whether the user can be prompted: standard input and standard error are

@@ -24,6 +24,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Job delivers values to a command and its secret files.
@@ -87,7 +88,7 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 		select {
 		case sig := <-s.Supervisor.Signals():
 			switch sig {
-			case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGHUP:
+			case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT:
 				s.ending = true
 			}
 			s.Supervisor.Forward(sig)
@@ -106,7 +107,8 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			s.afterReload(err)
 		case status := <-s.stopped:
 			s.stopped = nil
-			if s.ending {
+			// SIGHUP ends the run only if it has ended the command, because many commands reload on it.
+			if s.ending || status.Signal == syscall.SIGHUP && s.Stop != syscall.SIGHUP {
 				return status, nil
 			}
 			if err := s.start(s.pending); err != nil {
@@ -123,6 +125,7 @@ func (s *supervision) start(set *values.Set) error {
 	if err != nil {
 		return err
 	}
+	daemon.Log.Flush() // print warnings before the command's output
 	c, err := s.Supervisor.Start(cmd)
 	for _, f := range cmd.Files {
 		f.Close()

@@ -181,9 +181,9 @@ type Command struct {
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
 	// ReserveMiB is the minimum free disk space, in MiB. With less free space, the node gives up
-	// leadership and rejects writes. The default is 256 (32 in development), the maximum is 5% of
-	// the file system, and 0 disables the reserve. A placeholder file occupies half of the reserve,
-	// and is deleted to free space when the disk fills up.
+	// leadership, or else serves only administrators. The default is 256 (32 in development), the
+	// maximum is 5% of the file system, and 0 disables the reserve. A placeholder file occupies half
+	// of the reserve, and is deleted to free space when the disk fills up.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
@@ -408,12 +408,19 @@ func (l Log) level() (slog.Level, error) {
 	return level, err
 }
 
-// NewLogger returns a logger that writes to w.
-func (l Log) NewLogger(w io.Writer) *slog.Logger {
+// SetLevel sets `to` to the configured level.
+func (l Log) SetLevel(to *slog.LevelVar) {
 	level, err := l.level()
 	if err != nil {
 		level = slog.LevelInfo // Config.check has already rejected an invalid level
 	}
+	to.Set(level)
+}
+
+// NewLogger returns a logger that writes to w. It sets `level`, which controls the logger from then
+// on.
+func (l Log) NewLogger(w io.Writer, level *slog.LevelVar) *slog.Logger {
+	l.SetLevel(level)
 	opts := &slog.HandlerOptions{Level: level}
 	if l.Format == "json" {
 		return slog.New(slog.NewJSONHandler(w, opts))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -18,6 +19,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
+
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Cmd is the command `hizod dev`. It runs a development cluster on this machine.
@@ -64,8 +67,25 @@ func (d *Cmd) Run() error {
 	runtime.LockOSThread()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
+	daemon.CaptureOutput()
+	daemon.Log.JSON.Store(d.JSON)
+	out := newReporter(os.Stderr)
+	out.to = daemon.Log
+	if d.JSON {
+		out.json = slog.New(slog.NewJSONHandler(daemon.Log, nil))
+	}
+	// In a terminal, SIGHUP means that the window was closed, and the cluster must not stay behind.
+	// Under nohup or without a terminal, the signal is an accident.
+	interactive := !signal.Ignored(syscall.SIGHUP) && hasTerminal()
+	daemon.HandleSignals(func() {
+		if interactive {
+			cancel(interruption{syscall.SIGHUP})
+		} else {
+			out.step("SIGHUP: the cluster keeps running")
+		}
+	})
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	defer signal.Stop(signals)
 	go func() {
 		select {
@@ -77,10 +97,6 @@ func (d *Cmd) Run() error {
 		case <-ctx.Done():
 		}
 	}()
-	out := newReporter(os.Stderr)
-	if d.JSON {
-		out.json = slog.New(slog.NewJSONHandler(os.Stderr, nil))
-	}
 	err := d.run(ctx, out)
 	cause, ok := errors.AsType[interruption](context.Cause(ctx))
 	if !ok {
@@ -151,6 +167,7 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	background.Go(func() { cluster.watch(ctx, cancel, d.Exec == "") })
 	if d.Exec != "" {
 		out.line("", "ready; running the command")
+		daemon.Log.Flush() // print the progress before the command's output
 		return runCommand(ctx, d.Exec, env)
 	}
 	out.ready(cluster, dir, link)
@@ -161,6 +178,12 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	return nil
 }
 
+// hasTerminal reports whether this process has a controlling terminal.
+func hasTerminal() bool {
+	tty, err := os.Open("/dev/tty")
+	return err == nil && tty.Close() == nil
+}
+
 func isInterruption(err error) bool {
 	_, ok := errors.AsType[interruption](err)
 	return ok
@@ -169,7 +192,7 @@ func isInterruption(err error) bool {
 // reporter prints progress on standard error. Standard output is reserved for the --exec command.
 type reporter struct {
 	mu    sync.Mutex
-	file  *os.File
+	to    io.Writer
 	start time.Time
 	color bool
 	json  *slog.Logger // if not nil, progress goes to this logger instead of being printed as text
@@ -177,7 +200,7 @@ type reporter struct {
 
 func newReporter(file *os.File) *reporter {
 	color := os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(file.Fd()))
-	return &reporter{file: file, start: time.Now(), color: color}
+	return &reporter{to: file, start: time.Now(), color: color}
 }
 
 // line prints one line of progress with the elapsed time. The mark argument is an ANSI color escape
@@ -193,7 +216,7 @@ func (r *reporter) line(mark, format string, args ...any) {
 	if r.color && mark != "" {
 		text = mark + text + "\x1b[0m"
 	}
-	fmt.Fprintf(r.file, "%6.1fs  %s\n", time.Since(r.start).Seconds(), text)
+	fmt.Fprintf(r.to, "%6.1fs  %s\n", time.Since(r.start).Seconds(), text)
 }
 
 func (r *reporter) step(format string, args ...any) { r.line("", format, args...) }
@@ -233,7 +256,7 @@ func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
 	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, _ = r.file.WriteString(b.String()) // the error is ignored, because there is nowhere else to report it
+	_, _ = io.WriteString(r.to, b.String()) // the error is ignored, because there is nowhere else to report it
 }
 
 func (n *process) number() string { return strconv.Itoa(n.Number) }

@@ -104,11 +104,14 @@ func runCommand(ctx context.Context, command string, env []string) error {
 	stdin := int(os.Stdin.Fd())
 	if group, err := unix.IoctlGetInt(stdin, unix.TIOCGPGRP); err == nil && group == unix.Getpgrp() {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin
-		signal.Ignore(syscall.SIGTTOU)
-		defer signal.Reset(syscall.SIGTTOU)
 		// Take the terminal back on return. Ignore the error, because the terminal may be closed by
 		// then.
-		defer func() { _ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp()) }()
+		defer func() {
+			// Ignore SIGTTOU only now, because the command would inherit that setting.
+			signal.Ignore(syscall.SIGTTOU)
+			defer signal.Reset(syscall.SIGTTOU)
+			_ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp())
+		}()
 	}
 	if err := cmd.Start(); err != nil {
 		return err

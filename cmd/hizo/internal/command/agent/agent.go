@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Cmd is `hizo agent`.
@@ -52,10 +53,14 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return c.show(s, job, cfg)
 	}
 	launch.SweepFiles(s)
+	log := slog.New(slog.NewTextHandler(s.Log(), nil))
+	// The agent has nothing to reload: it follows changes of secrets by itself. A running command
+	// also gets the signal, from the supervisor.
+	daemon.HandleSignals(func() { log.Info("SIGHUP: the agent keeps running") })
 	ctx := s.Ctx
 	if cfg.Command == nil { // an agent that runs a command forwards these signals to that command instead
 		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 		defer stop()
 	}
 	conf, err := s.Config()
@@ -67,7 +72,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	cl, log := source.Client(), slog.New(slog.NewTextHandler(s.Stderr, nil))
+	cl := source.Client()
 	defer launch.CloseSource(s, source)
 	warn := func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) }
 	b, closeBroker := c.NewBroker(s, cl, cfg.Execution, "", warn)

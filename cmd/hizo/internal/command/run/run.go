@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Cmd is `hizo run`.
@@ -91,7 +92,10 @@ func (c *Cmd) Run(s *cli.Session) error {
 	var status child.Status
 	// Defer status.Raise first, so that it runs after all other cleanup. It may terminate this
 	// process with the signal that killed the child.
-	defer func() { status.Raise() }()
+	defer func() {
+		s.Flush()
+		status.Raise()
+	}()
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
@@ -114,6 +118,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		}
 		set.Wipe()
 		s.Close()
+		s.Flush()
 		return launch.CannotStart(s, argv[0], cmd.Replace())
 	}
 	status, err = c.supervise(s, job, source, set, supervise.Config{OnChange: reaction, Stop: stop})
@@ -150,7 +155,10 @@ func (c *Cmd) supervise(
 	if c.Mask {
 		job.masks = &maskSet{note: s.Note}
 	}
-	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.Note, s.Stderr
+	cfg.Job, cfg.First, cfg.Note = job, set, s.Note
+	if cfg.OnChange.Kind == supervise.Exec {
+		cfg.Output = daemon.CommandOutput()
+	}
 	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
 	if len(job.idTokens) > 0 || !job.wants.Empty() && (job.wants.Consumer || source.Leased()) {
 		<-c.KeepAlive(ctx, s, s.Note)
