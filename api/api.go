@@ -51,6 +51,7 @@ type Node interface {
 	server.Node
 	cluster.Node
 	ReportServices(check func() *core.Services)
+	health.Node
 }
 
 // Limits bound request sizes, request rates and the resources that clients may hold. Zero values
