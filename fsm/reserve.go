@@ -27,7 +27,7 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		// archiving and pruning the audit log
 		*SinkAdvance, *SinkEnact, *ArchiveObject, *AuditPrune,
 		// dropping the users of revoked leases, and finishing rotations that have begun
-		*ReadVersions, *LeaseSweep, *LeaseOutcomes, *RotationStep, *RotationFail, *RotationUse:
+		*ReadVersions, *LeaseSweep, *LeaseOutcomes, *RotationStep, *RotationFail, *RotationUse, *AccessReview:
 		return byNode
 	case
 		nil, // only audit records, as for a request that reads metadata

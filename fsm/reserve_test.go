@@ -21,7 +21,7 @@ func TestWhoMayUseTheReserve(t *testing.T) {
 		RotationReset ConsumerPut ConsumerAck ConsumerLeave ConsumerHeartbeats LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm
 		KeyHoldersCommit KeyHoldersAbort MembershipSet LevelRaise Backup BackupVerified SSOProvider Upstream
-		IDProvider IDAudiences`)
+		IDProvider IDAudiences RotationTested`)
 	byKeyHolders := []string{"AccessApprove", "LinkApprove"}
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {
