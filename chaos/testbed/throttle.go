@@ -1,38 +1,54 @@
 package testbed
 
 import (
-	"context"
 	"fmt"
-	"math/rand/v2"
-	"sync"
+	"io"
+	"os/exec"
+	"slices"
+	"strconv"
 	"time"
 )
 
 // throttlePeriod is the default period of a container's CPU limit on Linux.
 const throttlePeriod = 100 * time.Millisecond
 
-// Throttle lets nodes run only for the given part of every 100 ms, as a container's CPU limit does.
-// If `together` is true, all nodes run at the same moments. Otherwise each has a random offset.
-// Calling the result lets the nodes run freely again.
+// throttleScript alternately pauses and resumes processes until its standard input is closed. It is
+// a process of its own, because a goroutine would be delayed by the load that this process
+// generates. The arguments are the seconds to run, the seconds to pause, and the process IDs.
+const throttleScript = `run=$1 pause=$2; shift 2
+wait_for() { read -rt "$1"; [ $? -gt 128 ]; }
+while wait_for "$run" && kill -STOP "$@" && wait_for "$pause"; do kill -CONT "$@"; done
+kill -CONT "$@"`
+
+// Throttle lets the nodes' current processes run only for the given part of every 100 ms, as a
+// container's CPU limit does. If `together` is true, all nodes run at the same moments. Calling the
+// result lets the nodes run freely again.
 func Throttle(nodes []*Node, part time.Duration, together bool) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	start := time.Now()
-	for _, n := range nodes {
-		wg.Go(func() {
-			next := start
-			if !together {
-				next = next.Add(rand.N(throttlePeriod))
-			}
-			for ; ctx.Err() == nil; next = next.Add(throttlePeriod) {
-				_ = n.Pause(true) // fails only if the process has exited
-				time.Sleep(time.Until(next))
-				_ = n.Pause(false)
-				time.Sleep(part)
-			}
-		})
+	size := 1
+	if together {
+		size = len(nodes)
 	}
-	return func() { cancel(); wg.Wait() }
+	var inputs []io.Closer
+	var scripts []*exec.Cmd
+	for group := range slices.Chunk(nodes, size) {
+		cmd := exec.Command("bash", "-c", throttleScript, "throttle", fmt.Sprint(part.Seconds()),
+			fmt.Sprint((throttlePeriod - part).Seconds()))
+		for _, n := range group {
+			cmd.Args = append(cmd.Args, strconv.Itoa(n.PID()))
+		}
+		input, err := cmd.StdinPipe()
+		if err != nil || cmd.Start() != nil {
+			panic("bash cannot be started")
+		}
+		inputs, scripts = append(inputs, input), append(scripts, cmd)
+		time.Sleep(throttlePeriod / time.Duration(len(nodes))) // gives each group another offset
+	}
+	return func() {
+		for i, cmd := range scripts {
+			_ = inputs[i].Close()
+			_ = cmd.Wait() // fails only if a node has exited
+		}
+	}
 }
 
 // tokenBucket returns the arguments of tc that limit what a device sends (see tc-tbf(8)).
