@@ -235,6 +235,11 @@ func (k *call) next(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return k.giveUpError(err)
 	}
+	// On a busy machine, the context's timer may fire late. Until then, attempts would fail at once
+	// and be retried in a tight loop.
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+		return k.giveUpError(context.DeadlineExceeded)
+	}
 	if k.c.refresh(false) {
 		k.c.awaitNames(ctx)
 	}
