@@ -15,7 +15,7 @@ import (
 // node models a server with one CPU, which serves 500 calls per second in order of arrival. A
 // rejection costs a quarter of a call, and does not wait for the calls before it.
 type node struct {
-	shedder overload.Shedder
+	shedder *overload.Shedder
 	mu      sync.Mutex
 	busy    time.Time // when the CPU has finished all work that has arrived
 }
@@ -31,11 +31,12 @@ func (n *node) work(cost time.Duration) time.Duration {
 }
 
 func (n *node) serve(principal string) (rejected bool) {
-	if !n.shedder.Admit(principal) {
+	done, ok := n.shedder.Admit(context.Background(), principal)
+	if !ok {
 		n.work(callCost / 4)
 		return true
 	}
-	defer n.shedder.Done(principal, time.Now())
+	defer done()
 	time.Sleep(n.work(callCost)) // virtual time
 	return false
 }
@@ -69,7 +70,7 @@ func TestGoodputSurvivesFiveTimesTheCapacity_Slow(t *testing.T) {
 	for _, count := range []int{1, 128} {
 		t.Run(fmt.Sprint(count, " clients"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, clients := new(node), make([]overload.Window, count)
+				n, clients := &node{shedder: overload.NewShedder()}, make([]overload.Window, count)
 				if got := n.offer(clients, 2500, 20*time.Second); got < 400 {
 					t.Errorf("%d calls per second met their deadline, want at least 400 of 500", got)
 				}
@@ -82,10 +83,11 @@ func TestGoodputSurvivesFiveTimesTheCapacity_Slow(t *testing.T) {
 }
 
 func TestBusyPrincipalDoesNotLockOutOthers(t *testing.T) {
-	var s overload.Shedder
-	for s.Admit("workload/busy") {
+	s := overload.NewShedder()
+	for ok := true; ok; {
+		_, ok = s.Admit(t.Context(), "workload/busy")
 	}
-	if !s.Admit("user/operator") {
+	if _, ok := s.Admit(t.Context(), "user/operator"); !ok {
 		t.Error("another principal was rejected")
 	}
 }

@@ -7,10 +7,12 @@
 package overload
 
 import (
+	"context"
 	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // IsLongPoll reports whether a unary method may block until something changes. The duration of such
@@ -29,12 +31,16 @@ const (
 	// reservedCalls is how many concurrent calls each principal may make even if the limit is
 	// reached. One busy principal therefore cannot lock out the others.
 	reservedCalls = 4
+	// pacedCalls is the number of running calls from which further calls take turns.
+	pacedCalls = 64
 )
 
 // Shedder limits the concurrent calls of a node. It lowers the limit while most calls take longer
-// than half a second, and raises it otherwise. It never cancels a call that it has admitted. The
-// zero value is ready to use, and is safe for concurrent use.
+// than half a second, and raises it otherwise. It never cancels a call that it has admitted. It is safe
+// for concurrent use.
 type Shedder struct {
+	pacer *limit.Pacer
+
 	mu         sync.Mutex
 	limit      int
 	running    int
@@ -44,23 +50,37 @@ type Shedder struct {
 	slow, fast int       // calls that have finished in the current interval
 }
 
-// Admit reports whether the node should serve a call. If so, the caller must later call Done.
-func (s *Shedder) Admit(principal string) bool {
+// NewShedder returns a Shedder whose limit is at its maximum.
+func NewShedder() *Shedder {
+	return &Shedder{pacer: limit.NewPacer(), limit: maxCalls, principals: make(map[string]int)}
+}
+
+// Admit reports whether the node should serve a call. If so, the caller must call `done` when the
+// call has finished. While many calls are running, Admit makes them take turns, so that they cannot
+// delay Raft's heartbeats.
+func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok bool) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.principals == nil {
-		s.principals, s.limit = make(map[string]int), maxCalls
-	}
-	if s.running >= s.limit && s.principals[principal] >= reservedCalls {
-		return false
+	reserved, running := s.principals[principal] < reservedCalls, s.running
+	if running >= s.limit && !reserved {
+		s.mu.Unlock()
+		return nil, false
 	}
 	s.running++
 	s.principals[principal]++
-	return true
+	s.mu.Unlock()
+	began := time.Now()
+	if running >= pacedCalls && !reserved {
+		// A call that has waited long would probably time out while it is served.
+		if s.pacer.Wait(); ctx.Err() != nil || time.Since(began) > 2*slowCall {
+			s.finish(principal, began)
+			return nil, false
+		}
+	}
+	return func() { s.finish(principal, began) }, true
 }
 
-// Done records the end of an admitted call that began at the given time.
-func (s *Shedder) Done(principal string, began time.Time) {
+// finish records the end of a call, and adjusts the limit.
+func (s *Shedder) finish(principal string, began time.Time) {
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()

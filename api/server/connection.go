@@ -40,11 +40,12 @@ type clientConn struct {
 	net.Conn
 	open context.Context // canceled by Close
 	end  context.CancelFunc
+	job  bool // the client has offered hizov1.JobProtocol
 	http bool // net/http serves this connection; set during the handshake
 
 	secure net.Conn // the TLS layer on top of this connection; set if net/http serves it
 	expiry *time.Timer
-	pace   *limit.Pacer // nil unless the client is a job
+	pace   *limit.Pacer // nil on the web port
 	turn   *turn        // slot in the handshake queue; nil on the web port
 	hello  []byte       // bytes of the TLS ClientHello that were read ahead; Read returns them first
 

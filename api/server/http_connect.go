@@ -53,7 +53,7 @@ func (s *Server) connectRoute(m *rpc) route {
 			r.Header.Set(hizov1.MetaRequestID, id)
 			r = r.WithContext(metadata.NewIncomingContext(r.Context(), metadataOf(r.Header, false)))
 		}
-		if x.conn.pace != nil && m.stream == nil && r.ProtoMajor == 1 && r.ProtoMinor == 1 {
+		if x.conn.job && m.stream == nil && r.ProtoMajor == 1 && r.ProtoMinor == 1 {
 			defer x.conn.sendInterimResponses()()
 		}
 		handler().ServeHTTP(x, r)

@@ -82,11 +82,12 @@ func (s *Server) interceptUnary(
 	}
 	s.waitForLeaderIfNeeded(ctx, info.FullMethod)
 	if a, ok := admissionOf(ctx); ok && a.authenticated && !overload.IsLongPoll(info.FullMethod) {
-		if !s.shedder.Admit(a.principal) {
+		done, ok := s.shedder.Admit(ctx, a.principal)
+		if !ok {
 			s.gate.CountRejected(gate.ClientAddr(ctx), a.principal, gate.TooManyCalls)
 			return nil, apierror.New(hizov1.ReasonOverloaded)
 		}
-		defer s.shedder.Done(a.principal, time.Now())
+		defer done()
 	}
 	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
 		return nil, err

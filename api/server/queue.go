@@ -60,23 +60,23 @@ type connQueues struct {
 	// behind a burst of jobs. Networks with a recent login never wait behind an attack from many
 	// other addresses.
 	byClass map[connClass]*limit.Queue
-	// jobs throttles reads on the connections of jobs, so that a burst of jobs cannot delay Raft
-	// heartbeats. The queues are not enough for that, because they limit only a connection's
-	// handshake and first call.
-	jobs *limit.Pacer
+	// pacers throttle the reads of each class, so that a burst cannot delay Raft heartbeats. The
+	// queues are not enough for that, because they limit only a connection's handshake and first
+	// call.
+	pacers map[connClass]*limit.Pacer
 }
 
 type connClass struct{ job, known bool }
 
 func newConnQueues(l *request.Limits, known *limit.KnownNetworks) connQueues {
 	q := connQueues{waiting: limit.NewSlots(waitingLimit(l), known), byClass: make(map[connClass]*limit.Queue)}
-	q.jobs = limit.NewPacer()
+	q.pacers = make(map[connClass]*limit.Pacer)
 	turns := l.Turns
 	if turns == 0 {
 		turns = turnsPerCPU * max(2, runtime.GOMAXPROCS(0))
 	}
 	for _, class := range []connClass{{false, false}, {false, true}, {true, false}, {true, true}} {
-		q.byClass[class] = limit.NewQueue(turns)
+		q.byClass[class], q.pacers[class] = limit.NewQueue(turns), limit.NewPacer()
 	}
 	return q
 }
@@ -194,10 +194,8 @@ func (l *queuedListener) awaitTurn(conn net.Conn) *clientConn {
 	if s.waitForAdmission(ctx, queue, ticket, conn, class.job) && keepOpen() {
 		if held, ok := s.unauthenticated.connections.Hold(conn, s.countTooManyConnections); ok {
 			c := s.newClientConn(held)
-			if c.hello = hello; class.job {
-				c.pace = s.queues.jobs
-			}
-			leave := func() { c.pace.AfterBacklog(ticket.Leave) } // jobs that have begun go first
+			c.hello, c.job, c.pace = hello, class.job, s.queues.pacers[class]
+			leave := func() { c.pace.AfterBacklog(ticket.Leave) } // clients that have begun go first
 			c.turn = &turn{leave: leave, timer: time.AfterFunc(turnHandshake, leave)}
 			return c
 		}

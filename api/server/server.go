@@ -91,7 +91,7 @@ type Server struct {
 	unauthenticated unauthenticatedLimits
 	resumed         *limit.Pacer // paces the calls that have waited for a leader
 	queues          connQueues
-	shedder         overload.Shedder
+	shedder         *overload.Shedder
 	grpc            *grpc.Server
 
 	// The following fields serve HTTP, and are read-only after New.
@@ -143,7 +143,7 @@ func New(c Config) *Server {
 		webRequests:             limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
-	s.resumed = limit.NewPacer()
+	s.resumed, s.shedder = limit.NewPacer(), overload.NewShedder()
 	s.queues = newConnQueues(&s.limits, s.knownNetworks)
 	promauto.With(c.Metrics).NewCounterFunc(prometheus.CounterOpts{
 		Name: "hizo_issuer_fetch_failures_total", Help: "Failed fetches of the public keys of identity providers.",
