@@ -100,7 +100,7 @@ type Client struct {
 	cfg    Config
 	// workTimeout bounds a call without a deadline while a node is working on it.
 	workTimeout time.Duration
-	window      overload.Window
+	window      *overload.Window
 	tls         *tls.Config
 
 	mu       sync.Mutex
@@ -154,6 +154,7 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},
 		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, workTimeout: workTimeout,
+		window: overload.NewWindow(),
 	}
 	for _, a := range cfg.Addrs {
 		if c.findName(a) == nil {

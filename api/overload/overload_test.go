@@ -43,14 +43,14 @@ func (n *node) serve(principal string) (rejected bool) {
 
 // offer starts calls at a fixed rate per second, each with a deadline of two seconds. It returns
 // the rate of the calls that met their deadline.
-func (n *node) offer(clients []overload.Window, rate int, duration time.Duration) int {
+func (n *node) offer(clients []*overload.Window, rate int, duration time.Duration) int {
 	var good atomic.Int64
 	var calls sync.WaitGroup
 	for i := range rate * int(duration/time.Second) {
 		calls.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
-			for window := &clients[i%len(clients)]; ctx.Err() == nil && window.Acquire(ctx) == nil; {
+			for window := clients[i%len(clients)]; ctx.Err() == nil && window.Acquire(ctx) == nil; {
 				rejected := n.serve("workload/busy")
 				if window.Release(rejected); !rejected {
 					if ctx.Err() == nil {
@@ -70,7 +70,10 @@ func TestGoodputSurvivesFiveTimesTheCapacity_Slow(t *testing.T) {
 	for _, count := range []int{1, 128} {
 		t.Run(fmt.Sprint(count, " clients"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, clients := &node{shedder: overload.NewShedder()}, make([]overload.Window, count)
+				n, clients := &node{shedder: overload.NewShedder()}, make([]*overload.Window, count)
+				for i := range clients {
+					clients[i] = overload.NewWindow()
+				}
 				if got := n.offer(clients, 2500, 20*time.Second); got < 400 {
 					t.Errorf("%d calls per second met their deadline, want at least 400 of 500", got)
 				}
@@ -95,7 +98,7 @@ func TestBusyPrincipalDoesNotLockOutOthers(t *testing.T) {
 // A call that gives up just when it gets a slot must not keep the slot.
 func TestWindowLosesNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var w overload.Window
+		w := overload.NewWindow()
 		var calls sync.WaitGroup
 		for range 2000 {
 			calls.Go(func() {
@@ -110,7 +113,7 @@ func TestWindowLosesNoSlot(t *testing.T) {
 		calls.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		for i := range 128 {
+		for i := range 8 { // the initial size
 			if w.Acquire(ctx) != nil {
 				t.Fatalf("only %d slots are left", i)
 			}

@@ -9,6 +9,8 @@ import (
 )
 
 const (
+	// initialWindow keeps many clients that begin together from flooding a node before it can react.
+	initialWindow = 8
 	// maxWindow is the number of concurrent calls that a node allows on one connection.
 	maxWindow = 128
 	// successesPerSlot is how many calls must succeed for the window to grow by one.
@@ -17,23 +19,26 @@ const (
 	rejectionPause = 500 * time.Millisecond
 )
 
-// Window limits the concurrent calls of a client. The limit is halved each time a node rejects a
-// call as overloaded, and grows slowly while calls succeed. Of the calls that wait for a slot, the
-// newest goes first, because it has the most time left before its deadline. The zero value is ready
-// to use, and is safe for concurrent use.
+// Window limits the concurrent calls of a client. While calls are waiting for a slot, the limit grows:
+// quickly at first (slow start), and slowly once a node has rejected a call as overloaded. Each such
+// rejection halves it. Of the waiting calls, the newest goes first, because it has the most time
+// left before its deadline. A Window is safe for concurrent use.
 type Window struct {
-	mu        sync.Mutex
-	closed    int // slots out of maxWindow that may not be used at present
-	used      int
-	successes int
-	waiting   list.List // list of chan struct{}, oldest first; a channel is closed to hand over a slot
+	mu         sync.Mutex
+	size, used int
+	congested  bool // a call has been rejected, which ends slow start
+	successes  int
+	waiting    list.List // list of chan struct{}, oldest first; a channel is closed to hand over a slot
 }
+
+// NewWindow returns a Window in slow start.
+func NewWindow() *Window { return &Window{size: initialWindow} }
 
 // Acquire waits for a slot, or returns the error of ctx. After a nil error, the caller must call
 // Release.
 func (w *Window) Acquire(ctx context.Context) error {
 	w.mu.Lock()
-	if w.used+w.closed < maxWindow {
+	if w.used < w.size {
 		w.used++
 		w.mu.Unlock()
 		return nil
@@ -62,13 +67,13 @@ func (w *Window) Release(rejected bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !rejected {
-		if w.successes++; w.successes >= successesPerSlot {
-			w.successes, w.closed = 0, max(0, w.closed-1)
+		if w.successes++; w.waiting.Len() > 0 && (!w.congested || w.successes >= successesPerSlot) {
+			w.successes, w.size = 0, min(maxWindow, w.size+1)
 		}
 		w.free()
 		return
 	}
-	w.closed += (maxWindow - w.closed) / 2
+	w.size, w.congested, w.successes = max(1, w.size/2), true, 0
 	time.AfterFunc(rejectionPause/2+rand.N(rejectionPause), func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -78,7 +83,7 @@ func (w *Window) Release(rejected bool) {
 
 // free returns a slot, and hands the available slots to waiting calls. The caller holds w.mu.
 func (w *Window) free() {
-	for w.used--; w.used+w.closed < maxWindow && w.waiting.Len() > 0; w.used++ {
+	for w.used--; w.used < w.size && w.waiting.Len() > 0; w.used++ {
 		close(w.waiting.Remove(w.waiting.Back()).(chan struct{}))
 	}
 }

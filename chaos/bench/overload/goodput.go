@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,6 +63,11 @@ func Run(ctx context.Context, args []string) (err error) {
 		}
 	}
 	defer testbed.Throttle(c.Nodes, *cpu, true)()
+	// Keep the load generator from taking the nodes' share of the CPUs.
+	debug.SetGCPercent(400)
+	if out, err := exec.CommandContext(ctx, "bash", "-c", `cd /proc/$PPID/task && renice 19 *`).CombinedOutput(); err != nil {
+		return fmt.Errorf("renice: %w: %s", err, out)
+	}
 
 	peak := 0
 	for _, callers := range []int{128, 256, 512, 1024} {
