@@ -177,7 +177,8 @@ type leaderSearch struct {
 // findOtherLeader returns the leader's address if the leader is a node other than n. Otherwise it
 // returns "".
 func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
-	if c.pinned {
+	// A node that serves other calls is only slow, and probes would add to its load.
+	if last := n.succeeded.Load(); c.pinned || last != nil && time.Since(*last) < c.cfg.SuspectAfter*9/10 {
 		return ""
 	}
 	c.mu.Lock()
@@ -187,10 +188,12 @@ func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 		c.leaderSearches[n.addr] = l
 		go func() {
 			l.leader = c.probeForLeader(n)
-			c.mu.Lock()
-			delete(c.leaderSearches, n.addr)
-			c.mu.Unlock()
 			close(l.done)
+			time.AfterFunc(c.cfg.SuspectAfter/2, func() { // until then, further calls get the same result
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				delete(c.leaderSearches, n.addr)
+			})
 		}()
 	}
 	c.mu.Unlock()

@@ -28,8 +28,10 @@ type conn struct {
 	http  *httpConn
 	cause atomic.Pointer[error] // error of the last failed dial or handshake
 	// node name from the TLS certificate; several addresses may lead to the same node
-	node  atomic.Pointer[string]
-	users int // number of attempts that use the connection; guarded by Client.mu
+	node atomic.Pointer[string]
+	// when a call on this connection last succeeded
+	succeeded atomic.Pointer[time.Time]
+	users     int // number of attempts that use the connection; guarded by Client.mu
 
 	// expiry of the node's latest notice that this connection is queued (hizov1.QueueNotice)
 	queuedUntil atomic.Pointer[time.Time]
@@ -194,6 +196,9 @@ func (n *conn) invoke(
 		return n.http.invoke(ctx, 2*k.c.connectTimeout(), k.c.cfg.UserAgent, k.method, args, reply)
 	}
 	err = n.grpc.Invoke(ctx, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
+	if err == nil {
+		n.succeeded.Store(new(time.Now()))
+	}
 	return header, err
 }
 
