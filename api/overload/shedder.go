@@ -2,8 +2,8 @@
 //
 // Without a limit, calls would wait longer and longer, until each one timed out just before it was
 // served. So the node rejects calls when most calls are slow (Shedder). A rejection costs CPU time
-// too, so a client that gets rejections sends fewer calls at once (Window). Both adjust their limit
-// like TCP's congestion control (RFC 5681, section 3.1).
+// too, so a client that gets rejections sends fewer calls at once (Window). Together they work like
+// TCP's congestion control (RFC 5681, section 3.1).
 package overload
 
 import (
@@ -23,8 +23,9 @@ func IsLongPoll(method string) bool {
 }
 
 const (
-	slowCall = 500 * time.Millisecond // a call that takes longer counts as slow
-	interval = 250 * time.Millisecond // how often the Shedder adjusts its limit
+	slowCall    = 500 * time.Millisecond // a call that takes longer counts as slow
+	interval    = 250 * time.Millisecond // how often the Shedder adjusts its limit
+	quietPeriod = 5 * time.Second        // an overload is over after this time without a rejection
 
 	// Bounds of the Shedder's limit on concurrent calls.
 	minCalls, maxCalls = 128, 16384
@@ -46,6 +47,7 @@ type Shedder struct {
 	running    int
 	principals map[string]int // running calls by principal
 
+	rejected   time.Time // when the limit last caused a rejection
 	since      time.Time // start of the current interval
 	slow, fast int       // calls that have finished in the current interval
 }
@@ -62,6 +64,7 @@ func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok 
 	s.mu.Lock()
 	reserved, running := s.principals[principal] < reservedCalls, s.running
 	if running >= s.limit && !reserved {
+		s.rejected = time.Now()
 		s.mu.Unlock()
 		return nil, false
 	}
@@ -99,11 +102,12 @@ func (s *Shedder) finish(principal string, began time.Time) {
 	}
 	switch {
 	case s.slow > s.fast:
-		// Allow as many calls as the node has lately finished in the time of one slow call.
-		s.limit = max(minCalls, min(s.limit, (s.slow+s.fast)*int(slowCall/time.Millisecond)/
-			int(elapsed/time.Millisecond)))
-	case s.running < s.limit/2:
-		s.limit = min(maxCalls, 2*s.limit) // the overload is over
+		// Allow as many calls as the node can finish before they count as slow. That estimate is
+		// noisy, so lower the limit by at most a quarter at a time.
+		estimate := (s.slow + s.fast) * int(slowCall.Milliseconds()) / int(elapsed.Milliseconds())
+		s.limit = max(minCalls, min(s.limit, max(estimate, min(s.limit, s.running)*3/4)))
+	case now.Sub(s.rejected) > quietPeriod:
+		s.limit = maxCalls
 	default:
 		s.limit = min(maxCalls, s.limit+s.limit/16)
 	}

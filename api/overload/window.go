@@ -15,14 +15,15 @@ const (
 	maxWindow = 128
 	// successesPerSlot is how many calls must succeed for the window to grow by one.
 	successesPerSlot = 16
-	// rejectionPause is the average time for which a rejected call's slot stays unused.
+	// rejectionPause is the average time for which a client sends nothing if its only slot is rejected.
 	rejectionPause = 500 * time.Millisecond
 )
 
 // Window limits the concurrent calls of a client. While calls are waiting for a slot, the limit grows:
 // quickly at first (slow start), and slowly once a node has rejected a call as overloaded. Each such
-// rejection halves it. Of the waiting calls, the newest goes first, because it has the most time
-// left before its deadline. A Window is safe for concurrent use.
+// rejection lowers it by one, so the limits of all clients add up to what the node admits. Of the
+// waiting calls, the newest goes first, because it has the most time left before its deadline.
+// A Window is safe for concurrent use.
 type Window struct {
 	mu         sync.Mutex
 	size, used int
@@ -73,7 +74,11 @@ func (w *Window) Release(rejected bool) {
 		w.free()
 		return
 	}
-	w.size, w.congested, w.successes = max(1, w.size/2), true, 0
+	if w.congested = true; w.size > 1 {
+		w.size--
+		w.free()
+		return
+	}
 	time.AfterFunc(rejectionPause/2+rand.N(rejectionPause), func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
