@@ -99,11 +99,7 @@ func (n *Node) HeldDeals() ([]uint64, error) { return n.keys.Shares.Deals() }
 
 // Compact takes a snapshot, and deletes the log before it as far as Raft allows.
 func (n *Node) Compact() error {
-	reload := n.replica.Raft.ReloadableConfig()
-	reload.TrailingLogs = 1
-	if err := n.replica.Raft.ReloadConfig(reload); err != nil {
-		return err
-	}
+	n.replica.Reconfigure(func(c *raft.Config) { c.TrailingLogs = 1 })
 	return n.replica.Raft.Snapshot().Error()
 }
 

@@ -50,6 +50,8 @@ type Replica struct {
 	parallel   *ParallelLog // wrapper around Logs that Raft writes through
 	metrics    *eventMetrics
 	stalled    atomic.Pointer[error] // result of Stalled
+
+	reconfiguring sync.Mutex // held by Reconfigure
 }
 
 // Open opens the storage in cfg.DataDir, and creates it if necessary. It does not start Raft. The
@@ -98,6 +100,7 @@ func (r *Replica) Start() (err error) {
 	r.Leaders.start(r.Raft, r.metrics.leaderChanges)
 	r.Background.Go(r.snapshotLoop)
 	r.Background.Go(r.watchdogLoop)
+	r.Background.Go(r.timeoutLoop)
 	r.Background.Go(r.CatchUp.run)
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/snapshot"
@@ -84,13 +86,7 @@ func (r *Replica) snapshotLoop() {
 			keep = min(keep, int64(disk.Reserve/2))
 		}
 		trailing := min(r.Logs.EntriesWithin(keep), maxTrailing)
-		reload := r.Raft.ReloadableConfig()
-		if reload.TrailingLogs != trailing {
-			reload.TrailingLogs = trailing
-			if err := r.Raft.ReloadConfig(reload); err != nil {
-				r.Log.Warn("the number of entries that Raft keeps cannot be changed", "error", err)
-			}
-		}
+		r.Reconfigure(func(c *raft.Config) { c.TrailingLogs = trailing })
 		if disk.Low && r.Initialized() {
 			r.reclaimIfDue(&reclaimed, keep)
 			continue
