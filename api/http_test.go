@@ -325,7 +325,7 @@ func httpTakesGRPC(w web) {
 
 func httpExamples(w web) {
 	testenv.Programs(w.t, "bash", "curl", "jq")
-	page, err := os.ReadFile("../docs/http.md")
+	page, err := os.ReadFile("../docs/reference/http-api.md")
 	w.must(err)
 	script := "set -eo pipefail\n"
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllSubmatch(page, -1) {

@@ -85,9 +85,9 @@ func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	kinds := matchesIn(t, "hizov1/condition.go", `Condition = "(.+)"`)
-	documented := matchesIn(t, "../docs/status.md", "`([a-z]+\\.[a-z-]+)`")
+	documented := matchesIn(t, "../docs/operate/monitoring.md", "`([a-z]+\\.[a-z-]+)`")
 	if slices.Sort(kinds); !slices.Equal(kinds, slices.Sorted(slices.Values(documented))) {
-		t.Errorf("the conditions are %q, and docs/status.md lists %q", kinds, documented)
+		t.Errorf("the conditions are %q, and docs/operate/monitoring.md lists %q", kinds, documented)
 	}
 	for role, topics := range map[string]string{
 		"SecurityEngineer": "cluster node rotation lease pipeline key backup sink checkpoint issuer access",
@@ -145,7 +145,7 @@ func (s failingSeal) Healthy(ctx context.Context) error {
 	return s.Seal.Healthy(ctx)
 }
 
-// The second half follows "Replace a node whose disk is gone" in docs/membership.md.
+// The second half follows "Replace a node whose disk is gone" in docs/operate/membership.md.
 func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	t.Parallel()
 	var broken sync.Map

@@ -171,7 +171,7 @@ func TestSSOSettings(t *testing.T) {
 	must(w.Engineer.SSO().PutProvider(ctx, req))
 	w.rejected("--device-code", errorOf(w.begin("")))
 
-	// Test the example policy from docs/single-sign-on.md.
+	// Test the example policy from docs/operate/sso.md.
 	must(w.Engineer.SSO().PutProvider(ctx, w.settings()))
 	w.Vault("ml")
 	w.Put("ml", "db", "password", "x")

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestRecover_Slow follows docs/recovery.md: two of three nodes are lost permanently, and the third
+// TestRecover_Slow follows docs/operate/disaster-recovery.md: two of three nodes are lost permanently, and the third
 // continues. Recovery must refuse to drop a reachable node, the dry run must change nothing, and a
 // node that returns with its old disk must get nothing.
 func TestRecover_Slow(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestRestore_Slow follows docs/backup.md: all nodes are lost, and one is restored from a backup
+// TestRestore_Slow follows docs/operate/backup.md: all nodes are lost, and one is restored from a backup
 // with the command-line programs alone. If an external checkpoint shows that records are missing,
 // the loss must be accepted explicitly. A node that belongs to a cluster is not overwritten.
 func TestRestore_Slow(t *testing.T) {

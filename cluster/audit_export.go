@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Export is a range of the audit log, written in the format of docs/audit-format.md.
+// Export is a range of the audit log, written in the format of docs/reference/formats.md.
 type Export struct {
 	From, To uint64 // half-open range [From, To) of audit record numbers
 	// WithStart adds a proof that lets the export be verified without the preceding records.

@@ -13,7 +13,7 @@ import (
 )
 
 // SealHealth is the result of the latest check of a node's seal device. An unsealed node serves
-// clients without the device; docs/outages.md lists what has to wait for it.
+// clients without the device; docs/operate/outages.md lists what has to wait for it.
 type SealHealth struct {
 	// FailingSince is when the device began to fail, by this node's clock. It is zero while the
 	// device works.
@@ -59,7 +59,7 @@ func (n *Node) runSealCheckLoop() {
 		}
 		if health.Failing() && time.Since(logged) >= sealLogInterval {
 			logged = time.Now()
-			n.log.Error("the seal is not responding; repair it before you restart this node (docs/outages.md)",
+			n.log.Error("the seal is not responding; repair it before you restart this node (docs/operate/outages.md)",
 				"error", err)
 		}
 		n.sealHealth.Store(&health)

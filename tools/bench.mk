@@ -38,31 +38,31 @@ HIZOD_BEFORE := $(BEFORE:%=$(TOOLS)/hizod-at-%)
 HIZO_BEFORE  := $(BEFORE:%=$(TOOLS)/hizo-at-%)
 BENCH_BEFORE := $(BEFORE:%=$(TOOLS)/bench-at-%)
 
-bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## Compare job starts and bursts with Vault, and write docs/bench.md; BEFORE=COMMIT adds that commit (6 minutes)
+bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## Compare job starts and bursts with Vault, and write docs/reference/benchmarks.md; BEFORE=COMMIT adds that commit (6 minutes)
 	@tools/install-deps.sh --require softhsm2
-	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out docs/bench.md $(ARGS)
+	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out docs/reference/benchmarks.md $(ARGS)
 
-bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write docs/bench.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
+bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write docs/reference/benchmarks.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
-	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out docs/bench.md $(ARGS)
+	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out docs/reference/benchmarks.md $(ARGS)
 
 bench-http: hizod bench-tool $(HIZOD_BEFORE) ## Compare the CPU time of a gRPC reveal with HTTP, and with BEFORE=COMMIT (3 minutes)
 	@tools/install-deps.sh --require softhsm2
 	$(TOOLS)/bench http $(HIZOD_BEFORE:%=-before %) $(ARGS)
 
-bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/connect-tests.md
+bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/internals/testing.md
 	api/python/test.sh -e connect -- bench.py $(ARGS)
 
-bench-tokens: ## Measure new client connections on fast and slow tokens (docs/dos.md; 5 minutes)
+bench-tokens: ## Measure new client connections on fast and slow tokens (docs/concepts/high-availability.md; 5 minutes)
 	$(GO) test ./api -run '^$$' -bench Tokens -benchtime 1x
 
-bench-dos: hizod bench-tool ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/dos.md (15 minutes)
+bench-dos: hizod bench-tool ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/concepts/high-availability.md (15 minutes)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
 	$(TOOLS)/bench dos $(ARGS)
 
-bench-failover: hizod bench-tool ## Measure pauses when the leader dies or changes, and write docs/failover.md; ARGS='-trials 5'
+bench-failover: hizod bench-tool ## Measure pauses when the leader dies or changes, and write docs/concepts/high-availability.md; ARGS='-trials 5'
 	@tools/install-deps.sh softhsm2
-	$(TOOLS)/bench failover -out docs/failover.md $(ARGS)
+	$(TOOLS)/bench failover -out docs/concepts/high-availability.md $(ARGS)
 
 bench-overload: hizod bench-tool ## Measure goodput at five times the load that the cluster can serve, and fail below 80% of the peak
 	$(TOOLS)/bench overload $(ARGS)
@@ -75,7 +75,7 @@ bench-leases: ## Measure a node with 100,000 leases: its start, and other reques
 	$(GO) test ./fsm -run '^$$' -bench OpenWithLeases -benchtime 100x
 	$(GO) test ./cluster/lease -run '^$$' -bench LeasesExpire -benchtime 1x -timeout 30m
 
-bench-regions: hizo hizod bench-tool ## Measure a cluster across regions, and fail above 1.5 times the round trips that a call needs (docs/regions.md; 3 minutes)
+bench-regions: hizo hizod bench-tool ## Measure a cluster across regions, and fail above 1.5 times the round trips that a call needs (docs/operate/multi-region.md; 3 minutes)
 	@tools/install-deps.sh iproute2 nftables
 	$(TOOLS)/bench regions $(ARGS)
 
@@ -85,7 +85,7 @@ bench-sizing: bench-tool $(BENCH_BEFORE) ## Measure disk and memory for 1,000,00
 bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit records (10 GB in TMPDIR); ARGS='-records 300000'
 	$(GO) test -vet=off -count=1 -v -timeout 2h ./chaos/retention -run TestLongLog_Slow -records 10000000 $(ARGS)
 
-bench-web: build ## Measure the web UI with 20,000 secrets and 500 open pages, and fail outside the limits of docs/web.md
+bench-web: build ## Measure the web UI with 20,000 secrets and 500 open pages, and fail outside the limits of docs/operate/web-ui.md
 	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -run '^$$' -bench . -benchtime 1x
 
 bench-micro: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)

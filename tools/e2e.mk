@@ -104,7 +104,7 @@ e2e-guides: ## Run the commands of all guides, also with Jupyter and podman (roo
 	@tools/install-deps.sh --require postgresql jupyter-client python3-ipykernel podman runc busybox
 	HIZO_TEST_INTEGRATION=1 $(GO) test ./cmd/hizo -run '^TestGuides$$' -all-guides -count=1
 
-e2e-slurm: ## Run docs/slurm.md on Slurm with two nodes (root)
+e2e-slurm: ## Run docs/guides/slurm.md on Slurm with two nodes (root)
 	@tools/install-deps.sh --require slurm-wlm munge postgresql
 	$(GO) test -vet=off ./cmd/hizo -run '^TestSlurm$$' -slurm -count=1 -v
 
@@ -122,18 +122,18 @@ e2e-deb: deb ## Install, start, upgrade and purge the Debian packages (root)
 	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2
 	deploy/debian/test.sh
 
-e2e-systemd: deb ## Run deploy/systemd/README.md on five simulated machines (root)
+e2e-systemd: deb ## Run docs/operate/deploy.md on five simulated machines (root)
 	@tools/install-deps.sh --require systemd iproute2 softhsm2
 	deploy/systemd/five.sh
 
-e2e-tpm: deb ## Run docs/tpm.md on a simulated machine with a software TPM (root)
+e2e-tpm: deb ## Run docs/operate/tpm.md on a simulated machine with a software TPM (root)
 	@tools/install-deps.sh --require systemd dbus iproute2 swtpm tpm-udev openssl python3-minimal
 	deploy/systemd/tpm.sh
 
 e2e-runbooks: deb ## Run docs/runbooks on five simulated machines, and record the output in these pages (root)
 	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2 python3
 	deploy/debian/next.sh
-	deploy/systemd/five.sh --record docs/runbooks/upgrade.md docs/runbooks/disaster-recovery.md
+	deploy/systemd/five.sh --record docs/operate/upgrade.md docs/operate/disaster-recovery.md
 
 e2e-compose: build ## Run deploy/compose with podman (root)
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

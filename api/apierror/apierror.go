@@ -140,7 +140,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonUsed: {
 		code:  codes.FailedPrecondition,
-		next:  "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/slurm.md)",
+		next:  "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/guides/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {
@@ -220,7 +220,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonDiskFull: {
 		code: codes.Unavailable,
-		next: "the leader's disk is nearly full, and no other voter has room: an administrator can still log in and free space (docs/runbooks/full-disks.md)",
+		next: "the leader's disk is nearly full, and no other voter has room: an administrator can still log in and free space (docs/operate/outages.md)",
 		errs: []error{cluster.ErrDiskFull},
 	},
 	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: the node's log says more"},

@@ -1,7 +1,7 @@
 // Package encryptedvar encrypts and decrypts environment variables whose ciphertext is stored in a
 // job's configuration. Each pipeline (job definition) has a key pair. Anyone with the public key
 // can encrypt a variable offline, and only the cluster can decrypt it.
-// docs/encrypted-variable-format.md describes the format.
+// docs/reference/formats.md describes the format.
 //
 //	text  = "hizo:v1:" base64url(raw), without padding
 //	raw   = key id(16) nonce(16) expires(8, Unix seconds) hybrid message

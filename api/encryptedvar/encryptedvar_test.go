@@ -214,7 +214,7 @@ func vectors(t testing.TB) map[string]string {
 	return vector
 }
 
-// The test vectors of docs/encrypted-variable-format.md must keep decrypting, because third-party
+// The test vectors of docs/reference/formats.md must keep decrypting, because third-party
 // implementations rely on them.
 func TestVectors(t *testing.T) {
 	k := keyOf(t, 1)

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Size limits of the gate's caches, in bytes. docs/limits.md lists them.
+// Size limits of the gate's caches, in bytes. docs/reference/limits.md lists them.
 const (
 	callersBytes    = 32 << 20
 	verdictsBytes   = 32 << 20

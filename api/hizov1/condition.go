@@ -3,7 +3,7 @@ package hizov1
 import "strings"
 
 // Condition is a kind of problem that needs attention, as TOPIC.CONDITION. It is the value of
-// GetOverviewResponse_Item.Kind. The values are stable. docs/status.md describes each of them.
+// GetOverviewResponse_Item.Kind. The values are stable. docs/operate/monitoring.md describes each of them.
 type Condition string
 
 // Conditions of the whole cluster. Clients derive the first three from ClusterService.Status,

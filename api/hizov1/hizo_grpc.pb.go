@@ -2328,7 +2328,7 @@ type AuditServiceClient interface {
 	// is still valid and how to revoke it. It requires the Auditor or SecurityEngineer role.
 	What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error)
 	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
-	// docs/audit-format.md.
+	// docs/reference/formats.md.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error)
 	Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error)
 	LatestCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
@@ -2445,7 +2445,7 @@ type AuditServiceServer interface {
 	// is still valid and how to revoke it. It requires the Auditor or SecurityEngineer role.
 	What(context.Context, *WhatRequest) (*WhatResponse, error)
 	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
-	// docs/audit-format.md.
+	// docs/reference/formats.md.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error
 	Prove(context.Context, *ProveRequest) (*ProveResponse, error)
 	LatestCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)

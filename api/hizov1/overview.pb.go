@@ -270,7 +270,7 @@ func (x *FindResponse) GetClosedVaults() []string {
 
 type GetOverviewResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Stable name of the condition, as TOPIC.CONDITION, such as "node.unreachable". docs/status.md
+	// Stable name of the condition, as TOPIC.CONDITION, such as "node.unreachable". docs/operate/monitoring.md
 	// lists all kinds.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The affected node or object. It is empty if the condition concerns the whole cluster.

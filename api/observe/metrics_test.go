@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/metrics.md")
+var update = flag.Bool("update", false, "rewrite docs/reference/metrics.md")
 
 // scrape reads /metrics as Prometheus would.
 func scrape(t *testing.T, s *observe.Server) (map[string]*dto.MetricFamily, string) {
@@ -178,9 +178,9 @@ func labelNames(family *dto.MetricFamily) (names []string) {
 	return slices.Compact(names)
 }
 
-const docs = "../../docs/metrics.md"
+const docs = "../../docs/reference/metrics.md"
 
-// checkDocs checks that the table in docs/metrics.md lists exactly the metrics that are served.
+// checkDocs checks that the table in docs/reference/metrics.md lists exactly the metrics that are served.
 func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
 	var table strings.Builder

@@ -119,7 +119,7 @@ func conform(t *testing.T, kind string, s subject) {
 		noCanary(t, fmt.Append(nil, found, err))
 	})
 	t.Run("options are checked and documented", func(t *testing.T) {
-		page, err := os.ReadFile("../../docs/connect-protocols.md")
+		page, err := os.ReadFile("../../docs/reference/proxy-protocols.md")
 		must(t, err)
 		o := &options{given: s.options}
 		for _, name := range append(kinds[kind](o).Fields(), o.known...) {

@@ -3,7 +3,7 @@
 //
 // Jobs are untrusted, so only the options passed to New determine where the credential is sent. A
 // job authenticates to the proxy with a "pass", a random password that is valid for one run.
-// Messages call the proxy "the broker". docs/connect-protocols.md lists the options, and DESIGN.md
+// Messages call the proxy "the broker". docs/reference/proxy-protocols.md lists the options, and DESIGN.md
 // explains how to add a protocol.
 package proxy
 

@@ -16,7 +16,7 @@ import (
 var python = flag.String("python", "", "a Python with huggingface_hub and mlflow, for TestSDKs")
 
 // This test runs the real clients of MLflow and Hugging Face, with the rules of
-// docs/connect-protocols.md. MLflow's server is real too. The Hub can't run locally, so a handler
+// docs/reference/proxy-protocols.md. MLflow's server is real too. The Hub can't run locally, so a handler
 // imitates its redirect and headers.
 func TestSDKs(t *testing.T) {
 	if *python == "" {

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Config holds the rates. Zero values select the defaults, which docs/limits.md lists.
+// Config holds the rates. Zero values select the defaults, which docs/reference/limits.md lists.
 type Config struct {
 	Principal limit.Rate // requests per principal
 	Self      limit.Rate // requests per principal for actions that need no permission

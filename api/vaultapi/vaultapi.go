@@ -1,6 +1,6 @@
 // Package vaultapi serves HashiCorp Vault's HTTP API by translating each request into calls to
 // Hizo's gRPC services. It is stateless, and leaves authorization, auditing and limits to those
-// services. docs/vault.md lists the paths.
+// services. docs/reference/vault-api.md lists the paths.
 //
 // The package never responds with a 5xx to a write that may have taken effect. Vault clients retry
 // after any 5xx and send no request ID, so the write could be applied twice.

@@ -133,7 +133,7 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 // noQuorumAdvice returns the advice to show when there is no leader. It appends this node's status
 // warnings, if the node can still authenticate the user.
 func (r *request) noQuorumAdvice() string {
-	text := "If this persists, quorum is lost: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
+	text := "If this persists, quorum is lost: start the missing nodes. If they are permanently lost, follow docs/operate/disaster-recovery.md."
 	status, _ := hizov1.NewClusterServiceClient(r.conn).Status(r.ctx, &hizov1.StatusRequest{})
 	for _, problem := range status.GetProblems() {
 		text += " Node " + problem.GetName() + ": " + problem.GetText()

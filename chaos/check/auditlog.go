@@ -114,7 +114,7 @@ func checkSessions(leaves [][]byte) (violations []string) {
 }
 
 // exportedLeaves returns the Merkle tree leaves of a verified audit log export. Each leaf is one
-// encoded record (docs/audit-format.md).
+// encoded record (docs/reference/formats.md).
 func exportedLeaves(export []byte) (leaves [][]byte, err error) {
 	for line := range bytes.Lines(export) {
 		var entry struct {

@@ -29,7 +29,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/redis"
 )
 
-// dependencies has an entry for each row of the table in docs/outages.md. Each function starts a
+// dependencies has an entry for each row of the table in docs/operate/outages.md. Each function starts a
 // cluster, makes the dependency fail, and returns once the cluster has met the failure.
 var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 	"Seals": func(t *testing.T, f *fault, m mode) *lab {
@@ -196,7 +196,7 @@ func TestDependencies_Slow(t *testing.T) {
 
 func TestEachDocumentedDependencyIsTested(t *testing.T) {
 	var documented []string
-	for line := range strings.Lines(string(must(os.ReadFile("../../docs/outages.md")))) {
+	for line := range strings.Lines(string(must(os.ReadFile("../../docs/operate/outages.md")))) {
 		if row, ok := strings.CutPrefix(line, "| **"); ok {
 			name, _, _ := strings.Cut(row, "**")
 			documented = append(documented, name)

@@ -1,5 +1,5 @@
 // Package outage_test checks that a cluster keeps serving while something that all its nodes depend
-// on hangs or refuses. docs/outages.md lists these dependencies.
+// on hangs or refuses. docs/operate/outages.md lists these dependencies.
 package outage_test
 
 import (

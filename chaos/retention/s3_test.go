@@ -47,7 +47,7 @@ func startS3(t *testing.T) store {
 	return s
 }
 
-// credential creates a user with the permissions listed in docs/audit-retention.md.
+// credential creates a user with the permissions listed in docs/operate/audit-retention.md.
 func (s store) credential(t *testing.T, user string, deletes bool) string {
 	s.IAM(t, "CreateUser", "UserName", user)
 	s.Policy(t, user, "archive",

@@ -243,7 +243,7 @@ func (s *State) checkQuorum(n Note, live Signers) error {
 	if left*2 > len(s.Signers) {
 		return err
 	}
-	return fmt.Errorf("%w. So many members were removed that the others can't confirm it (docs/backup.md): if that is true, append %s to "+
+	return fmt.Errorf("%w. So many members were removed that the others can't confirm it (docs/operate/backup.md): if that is true, append %s to "+
 		"the line of the trust file, after a space", err, hex.EncodeToString(s.removal[:]))
 }
 
@@ -252,7 +252,7 @@ func (s *State) checkQuorum(n Note, live Signers) error {
 func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if !slices.Contains(s.Restores, hash) {
 		return fmt.Errorf("it says that most nodes were lost permanently and that the cluster continued without them (%s), which the other nodes can't "+
-			"prove: if that is true (docs/recovery.md), append %s to the line of the trust file, after a space",
+			"prove: if that is true (docs/operate/disaster-recovery.md), append %s to the line of the trust file, after a space",
 			r.Detail, hex.EncodeToString(hash[:]))
 	}
 	first, _, _ := strings.Cut(r.Detail, " ")

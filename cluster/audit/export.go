@@ -22,7 +22,7 @@ const (
 )
 
 // These types are the lines of an export, each a JSON object. An export has a header, then records
-// (leaves) and checkpoints in log order, and then an end line. See docs/audit-format.md.
+// (leaves) and checkpoints in log order, and then an end line. See docs/reference/formats.md.
 type (
 	// Header begins an export.
 	Header struct {

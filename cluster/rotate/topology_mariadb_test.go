@@ -20,7 +20,7 @@ type myGroup struct {
 	galera bool
 }
 
-// newMyGroup creates new accounts. The administrator has the privileges that docs/targets.md lists.
+// newMyGroup creates new accounts. The administrator has the privileges that docs/reference/rotation-targets.md lists.
 func newMyGroup(t *testing.T, servers []*servertest.MariaDB, galera bool) myGroup {
 	g := myGroup{newGroup(t, mariadb.New(), servers), servers[0], servers[1], galera}
 	g.exec("CREATE USER $user IDENTIFIED BY 'first', $user_b IDENTIFIED BY 'other', $rotator IDENTIFIED BY 'first'",

@@ -21,7 +21,7 @@ import (
 type redisGroup = group[*servertest.Redis]
 
 // atRedis runs a subtest with new accounts. The administrator has the permissions that
-// docs/targets.md lists.
+// docs/reference/rotation-targets.md lists.
 func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*testing.T, *redisGroup)) {
 	t.Run(name, func(t *testing.T) {
 		g := newGroup(t, redis.New(), servers)

@@ -48,7 +48,7 @@ type liveReceiver struct {
 // receivers.
 func receiversBlock(t *testing.T, language string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/audit-receivers.md")
+	page, err := os.ReadFile("../../docs/operate/siem.md")
 	_, block, found := strings.Cut(string(page), "```"+language+"\n")
 	if !found {
 		t.Fatalf("the page has no block of %s: %v", language, err)

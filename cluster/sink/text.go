@@ -23,7 +23,7 @@ const maxLineBytes = 7800
 // allows at most six fractional digits.
 const lineTime = "2006-01-02T15:04:05.000Z"
 
-// Line is the text form of an audit record or a heartbeat (docs/audit-receivers.md). A record
+// Line is the text form of an audit record or a heartbeat (docs/operate/siem.md). A record
 // always encodes to the same bytes, on every node and in every retry, so that receivers can drop
 // duplicates.
 type Line struct {

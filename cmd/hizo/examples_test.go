@@ -77,7 +77,7 @@ func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	vendor, sinks := attesttest.NewVendor(t), sink.New(sink.Config{Kinds: sink.Kinds()})
 	var chip *swtpm.TPM // TPM of the node that joins last
 	clock := &clustertest.Clock{}
-	r := newReader(t, "help", func(o *apitest.Options) {
+	r := newReader(t, true, func(o *apitest.Options) {
 		o.Clock = clock
 		tasks, configure := o.LeaderTasks, o.Configure
 		o.Development = true // in development mode a sink takes effect without the 24-hour delay

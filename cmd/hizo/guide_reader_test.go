@@ -38,37 +38,20 @@ type reader struct {
 	dir     string
 	env     []string
 	cluster *apitest.Cluster
-	given   string // directory of prepared files, $GIVEN
-	// prefixes of the commands that docs/examples.md lists as not run; the value is true once the
-	// command was seen on the page
-	notRun map[string]bool
-	known  map[string]bool // credential files that the test prepared or has already reported
+	given   string          // directory of prepared files, $GIVEN
+	known   map[string]bool // credential files that the test prepared or has already reported
 }
 
 // newReader starts the cluster for a documentation page. If adjust is not nil, it is called first
 // to change the cluster's options.
-func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader {
+func newReader(t *testing.T, threeNodes bool, adjust func(*apitest.Options)) *reader {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
 	testenv.Programs(t, "bash", "python3", "openssl", "curl", "jq")
-	r := &reader{t: t, dir: t.TempDir(), notRun: map[string]bool{}, known: map[string]bool{}}
-	for row := range strings.Lines(textOf(t, repository+"/docs/examples.md")) {
-		if cells := strings.Split(row, " | "); len(cells) == 3 && cells[0] == "| "+page {
-			for _, code := range codeSpan.FindAllStringSubmatch(cells[1], -1) {
-				r.notRun[code[1]] = false
-			}
-		}
-	}
-	t.Cleanup(func() {
-		for command, seen := range r.notRun {
-			if !seen && !t.Skipped() {
-				t.Errorf("docs/examples.md lists `%s`, which %s does not show", command, page)
-			}
-		}
-	})
+	r := &reader{t: t, dir: t.TempDir(), known: map[string]bool{}}
 	nodes, backups := 1, t.TempDir()
-	if page == "tasks" || page == "help" { // the examples on these pages transfer leadership
+	if threeNodes {
 		nodes = 3
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
@@ -131,23 +114,9 @@ func (r *reader) prepare(command string) {
 	r.newCredentials()
 }
 
-// skips reports whether docs/examples.md lists a command as not run.
-func (r *reader) skips(command string) bool {
-	for listed := range r.notRun {
-		if strings.HasPrefix(strings.TrimSpace(command), listed) {
-			r.notRun[listed] = true
-			return true
-		}
-	}
-	return false
-}
-
 // example runs a command of the page and returns its output. If rejection is not empty, the command
 // must fail with that text.
 func (r *reader) example(kind, command, rejection string) string {
-	if r.skips(command) {
-		return ""
-	}
 	if strings.HasSuffix(kind, "job") {
 		command = "(HIZO_TOKEN_FILE=$GIVEN/job\n" + command + "\n)"
 	}

@@ -12,29 +12,28 @@ import (
 	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
-// docs/examples.md describes the tests in this file, and lists the examples that they skip.
+// docs/internals/testing.md describes the tests in this file, and the marks that pages use.
 
 const repository = "../.."
 
 var allGuides = flag.Bool("all-guides", false, "also run the guides that need Jupyter or podman")
 
 func TestGuides(t *testing.T) {
-	pages, err := filepath.Glob(repository + "/docs/guides/*.md")
+	pages, err := filepath.Glob(repository + "/docs/*/*.md")
 	if err != nil || len(pages) == 0 {
-		t.Fatalf("no guides: %v", err)
+		t.Fatalf("no pages: %v", err)
 	}
 	for _, path := range append(pages, repository+"/README.md") {
-		page := strings.TrimSuffix(filepath.Base(path), ".md")
-		if strings.Contains(textOf(t, repository+"/docs/examples.md"), "\n| "+page+" | all | ") {
+		page, text := strings.TrimSuffix(filepath.Base(path), ".md"), textOf(t, path)
+		if !shellBlock.MatchString(text) || strings.Contains(text, "<!-- tested by: ") {
 			continue
 		}
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
-			text := textOf(t, path)
 			if strings.Contains(text, "<!-- needs: make e2e SUITE=guides -->") && !*allGuides {
 				t.Skip("needs jupyter or podman: run make e2e SUITE=guides")
 			}
-			r := newReader(t, page, nil)
+			r := newReader(t, strings.Contains(text, "<!-- needs: three nodes -->"), nil)
 			if strings.Contains(text, "<!-- needs: postgresql -->") {
 				r.givePostgres()
 			}
@@ -75,15 +74,16 @@ func textOf(t *testing.T, path string) string {
 }
 
 var (
-	codeSpan  = regexp.MustCompile("`([^`]+)`")
-	directive = regexp.MustCompile(`^<!-- (run|file): (.*) -->$`)
+	codeSpan   = regexp.MustCompile("`([^`]+)`")
+	directive  = regexp.MustCompile(`^<!-- (run|file|skip): (.*) -->$`)
+	shellBlock = regexp.MustCompile("(?m)^ *```(sh|bash|console)\\b|\\| command \\|$")
 )
 
 // follow runs the commands of a documentation page, and returns the page with fresh output in its
 // console blocks.
 func (r *reader) follow(text string) string {
 	var out []string
-	file, tasks := "", false
+	file, tasks, skip := "", false, false
 	for lines := strings.Split(text, "\n"); len(lines) > 0; lines = lines[1:] {
 		out = append(out, lines[0])
 		line := strings.TrimSpace(lines[0])
@@ -91,6 +91,8 @@ func (r *reader) follow(text string) string {
 		switch d := directive.FindStringSubmatch(line); {
 		case d != nil && d[1] == "run":
 			r.prepare(d[2])
+		case d != nil && d[1] == "skip":
+			skip = true
 		case d != nil:
 			file = d[2]
 		case tasks:
@@ -104,10 +106,10 @@ func (r *reader) follow(text string) string {
 			block := lines[1:end]
 			if file != "" {
 				r.must(os.WriteFile(filepath.Join(r.dir, file), []byte(strings.Join(block, "\n")+"\n"), 0o644))
-			} else {
+			} else if !skip {
 				block = r.block(line[3:], block)
 			}
-			out, lines, file = append(append(out, block...), lines[end]), lines[end:], ""
+			out, lines, file, skip = append(append(out, block...), lines[end]), lines[end:], "", false
 		}
 	}
 	return strings.Join(out, "\n")
@@ -117,7 +119,7 @@ func (r *reader) follow(text string) string {
 // after the opening fence.
 func (r *reader) block(kind string, lines []string) []string {
 	language, _, _ := strings.Cut(kind, " ")
-	if !slices.Contains([]string{"", "sh", "bash", "console"}, language) {
+	if !slices.Contains([]string{"sh", "bash", "console"}, language) {
 		return lines
 	}
 	if !strings.HasPrefix(lines[0], "$ ") {

@@ -13,7 +13,7 @@ import (
 
 // The command reference in the manual must match the program's grammar.
 func TestManual(t *testing.T) {
-	const path, marker = "../../docs/cli.md", "-run TestManual -update -->\n"
+	const path, marker = "../../docs/reference/cli.md", "-run TestManual -update -->\n"
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 
 var withSlurm = flag.Bool("slurm", false, "run TestSlurm, which needs root and Debian's slurm-wlm")
 
-// TestSlurm runs the commands in docs/slurm.md against real Slurm and PostgreSQL servers.
+// TestSlurm runs the commands in docs/guides/slurm.md against real Slurm and PostgreSQL servers.
 func TestSlurm(t *testing.T) {
 	if !*withSlurm {
 		t.Skip("needs slurm-wlm: run make e2e SUITE=slurm")
@@ -27,7 +27,7 @@ func TestSlurm(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
 		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}})
-	guide, err := filepath.Abs("../../docs/slurm.md")
+	guide, err := filepath.Abs("../../docs/guides/slurm.md")
 	if err != nil {
 		t.Fatal(err)
 	}

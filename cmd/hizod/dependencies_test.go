@@ -8,9 +8,9 @@ import (
 	"golang.org/x/mod/modfile"
 )
 
-// docs/dependencies.md must explain exactly the modules that Hizo depends on directly.
+// docs/internals/dependencies.md must explain exactly the modules that Hizo depends on directly.
 func TestDependenciesAreExplained(t *testing.T) {
-	const page = "../../docs/dependencies.md"
+	const page = "../../docs/internals/dependencies.md"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)

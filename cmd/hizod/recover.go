@@ -241,7 +241,7 @@ What this means:
   - Never start the abandoned nodes with their old disks again. Enough of them would form a second cluster.
   - Key holders have to unseal the cluster. Then it rotates the root key, so that the abandoned nodes' shares are useless.
   - The audit log records who did this, when and why. Verifying the log fails at this record until the trust file
-    knows about it: see docs/recovery.md.
+    knows about it: see docs/operate/disaster-recovery.md.
 
 `)
 	fmt.Fprintf(out, "Nothing was changed. To do it, repeat the command with --confirm %s\n", plan.Code)
@@ -271,6 +271,6 @@ func printNextSteps(out io.Writer, abandoned []string) {
   2. hizo cluster unseal: key holders enter their shares
   3. start the other nodes that are left, and see them come back: hizo cluster members
   4. wipe the disks of %s, and let new nodes join: hizo cluster join-token
-docs/recovery.md says what to look at afterwards.
+docs/operate/disaster-recovery.md says what to look at afterwards.
 `, strings.Join(abandoned, ", "))
 }

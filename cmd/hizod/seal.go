@@ -46,7 +46,7 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 		}
 	}
 	if errors.Is(err, seal.ErrIdentity) {
-		err = fmt.Errorf("%w. %s names the key %s. If that key is lost permanently, replace the node (docs/membership.md)", err, path, conf.Identity)
+		err = fmt.Errorf("%w. %s names the key %s. If that key is lost permanently, replace the node (docs/operate/membership.md)", err, path, conf.Identity)
 	}
 	return s, err
 }

@@ -80,7 +80,7 @@ func (*tpmBootStateCmd) Run(parent *tpmCmd, out output) error {
 		return err
 	}
 	if cfg.Boot == nil {
-		return errors.New("this node is not bound to its boot state: seal.tpm.boot is not set (docs/tpm.md)")
+		return errors.New("this node is not bound to its boot state: seal.tpm.boot is not set (docs/operate/tpm.md)")
 	}
 	state, err := tpm.ReadBootState(cfg)
 	if err != nil {
@@ -119,7 +119,7 @@ func (c *tpmApproveCmd) Run(out output) error {
 	key, ok := config.KeyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
 	if !ok {
 		return fmt.Errorf(
-			"--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to generate one", c.Key)
+			"--key: %s is not an unencrypted private P-256 key in PEM; docs/operate/tpm.md shows how to generate one", c.Key)
 	}
 	line, err := tpm.Approve(key, state)
 	if err != nil {

@@ -34,7 +34,7 @@ func (c *webRequestCmd) Run(out output) error {
 		return err
 	}
 	if cfg.Web == nil {
-		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/web.md)", c.Config)
+		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/operate/web-ui.md)", c.Config)
 	}
 	// Disable core dumps and ptrace first, because this process will hold the web UI's private key.
 	if err := hardenProcess(false); err != nil {

@@ -161,7 +161,7 @@ type UnsupportedError struct {
 
 // Error names the missing capability and the HSM's own error.
 func (e *UnsupportedError) Error() string {
-	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/tokens.md lists tokens that can",
+	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/operate/hsm.md lists tokens that can",
 		e.Lacks, e.Err)
 }
 

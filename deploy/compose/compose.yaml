@@ -1,4 +1,4 @@
-# Three nodes on one machine, each with its own token, PIN and volumes. See README.md.
+# Three nodes on one machine, each with its own token, PIN and volumes. See docs/operate/deploy-compose.md.
 name: hizo
 
 x-node: &node

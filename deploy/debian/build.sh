@@ -81,7 +81,7 @@ CHANGES
 }
 
 put hizo 755 /usr/bin/hizo "$bin/hizo"
-put hizo 644 /usr/share/doc/hizo/cli.md docs/cli.md
+put hizo 644 /usr/share/doc/hizo/cli.md docs/reference/cli.md
 copyright hizo
 control hizo "" "secrets for machine-learning pipelines, client" <<'TEXT'
 The command line of Hizo, a replicated secrets cluster: it keeps and reads secrets, administrates a cluster, and hands
@@ -99,10 +99,10 @@ put hizod 644 /usr/share/doc/hizod/examples/hizod.yaml deploy/systemd/hizod.yaml
 put hizod 644 /usr/share/doc/hizod/examples/softhsm.conf deploy/systemd/softhsm.conf
 put hizod 644 /usr/share/hizod/tpm.conf deploy/systemd/tpm.conf
 # Include the documentation, because in an emergency an operator may reach only the node. The folders are the same as here, so that links work.
-for page in deploy/systemd/README.md docs/*.md docs/runbooks/*.md; do
+for page in docs/*.md docs/*/*.md docs/img/*.svg; do
   put hizod 644 "/usr/share/doc/hizod/$page" "$page"
 done
-ln -s deploy/systemd/README.md "$stage/hizod/usr/share/doc/hizod/README.md"
+ln -s docs/operate/deploy.md "$stage/hizod/usr/share/doc/hizod/README.md"
 for script in postinst prerm postrm; do
   install -D -m 755 "deploy/debian/hizod.$script" "$stage/hizod/DEBIAN/$script"
 done

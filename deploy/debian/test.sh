@@ -43,7 +43,7 @@ expect 'The server of Hizo' 'hizod --help'
 expect 'Usage: hizo' 'hizo --help'
 expect inactive 'systemctl start hizod; systemctl is-active hizod' # there is no configuration
 
-# The PIN is encrypted as in README.md, but with the machine's key, because there is no TPM.
+# The PIN is encrypted as in docs/operate/deploy.md, but with the machine's key, because there is no TPM.
 on 'printf 12345678 | systemd-creds encrypt --with-key=host --name=hizo_pin - /etc/hizo/pin.cred 2>&1' >/dev/null
 on 'install -D -m 644 -t /etc/systemd/system/hizod.service.d /usr/share/doc/hizod/examples/softhsm.conf'
 on 'printf "[Service]\nLoadCredentialEncrypted=hizo_pin:/etc/hizo/pin.cred\n" > /etc/systemd/system/hizod.service.d/pin.conf; systemctl daemon-reload'

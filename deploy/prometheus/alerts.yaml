@@ -1,4 +1,4 @@
-# Prometheus alerts for Hizo clusters. Each cluster needs its own `job`, whose name begins with hizo. docs/metrics.md explains the metrics.
+# Prometheus alerts for Hizo clusters. Each cluster needs its own `job`, whose name begins with hizo. docs/reference/metrics.md explains the metrics.
 # A test checks that hizod has every metric and label below (go test ./api/observe -run TestMetricsOfACluster).
 groups:
   - name: hizo
@@ -23,7 +23,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The cluster has no leader: reads and writes fail'
-          description: 'A majority of the voters has to be up and to reach each other at the peers'' port. If that majority is lost permanently: docs/recovery.md.'
+          description: 'A majority of the voters has to be up and to reach each other at the peers'' port. If that majority is lost permanently: docs/operate/disaster-recovery.md.'
       - alert: HizoLeaderUnstable
         expr: 'max by (job) (increase(hizo_leader_changes_total[15m])) > 8'
         for: 5m
@@ -72,7 +72,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} is short of disk and does not lead'
-          description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, only administrators are served: docs/runbooks/full-disks.md.'
+          description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, only administrators are served: docs/operate/outages.md.'
       - alert: HizoDiskFillingUp
         expr: 'predict_linear(hizo_disk_free_bytes[6h], 24 * 3600) < hizo_disk_reserve_bytes'
         for: 30m
@@ -86,14 +86,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The HSM of {{ $labels.instance }} is unreachable'
-          description: 'The node keeps serving, but cannot reconnect to other nodes. Do not restart it until the HSM is back: docs/outages.md.'
+          description: 'The node keeps serving, but cannot reconnect to other nodes. Do not restart it until the HSM is back: docs/operate/outages.md.'
       - alert: HizoSealsDown
         expr: 'sum by (job) (hizo_seal_healthy) * 2 <= count by (job) (hizo_seal_healthy)'
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: 'The HSMs of at least half of the nodes are unreachable'
-          description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/outages.md.'
+          description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/operate/outages.md.'
       - alert: HizoIssuerUnreachable
         expr: 'sum by (job) (increase(hizo_issuer_fetch_failures_total[15m])) > 0'
         for: 20m

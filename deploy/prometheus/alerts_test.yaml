@@ -44,7 +44,7 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: 'The cluster has no leader: reads and writes fail'
-              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/recovery.md."
+              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/operate/disaster-recovery.md."
       - eval_time: 10m
         alertname: HizoQuorumAtRisk
         exp_alerts:
@@ -81,7 +81,7 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations: &noleader
               summary: 'The cluster has no leader: reads and writes fail'
-              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/recovery.md."
+              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/operate/disaster-recovery.md."
   - name: one cluster does not hide another
     interval: 15s
     input_series:
@@ -153,4 +153,4 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: The HSMs of at least half of the nodes are unreachable
-              description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/outages.md.'
+              description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/operate/outages.md.'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs all commands of README.md on five simulated machines (machines.sh) and prints their output. It installs the packages of build/deb, creates a
+# Runs all commands of docs/operate/deploy.md on five simulated machines (machines.sh) and prints their output. It installs the packages of build/deb, creates a
 # cluster, and switches two nodes off while jobs run. It fails if a command fails.
 #
 #   ```sh each          as root on every node
@@ -55,7 +55,7 @@ await() {
 }
 
 # status_items: prints the items of `hizo status` as KIND or KIND:NAME, sorted, on one line. A topic
-# that was not checked appears as unavailable:TOPIC. The README creates one SecurityEngineer and no
+# that was not checked appears as unavailable:TOPIC. The deployment guide creates one SecurityEngineer and no
 # second, so that warning is left out.
 status_items() {
   { hizo status --json || true; } | python3 -c '
@@ -127,7 +127,7 @@ on() {
 cd "$work"
 printf 'correct horse battery staple\n' >stdin # the password that alice enters
 
-# reinstall NAME: replaces a machine by a new one and repeats the README's steps on it.
+# reinstall NAME: replaces a machine by a new one and repeats the deployment guide's steps on it.
 reinstall() {
   local step
   machine_new "$1"
@@ -176,13 +176,13 @@ follow() {
   if [ $record ] && ! cmp --quiet "$fresh" "$1"; then cat "$fresh" >"$1"; fi
 }
 steps=() setup=yes # commands for nodes, which reinstall repeats
-follow "$here/README.md"
+follow "$top/docs/operate/deploy.md"
 setup=
 
 # The test passes if no job failed, and jobs ran before and after the loss.
 awk -v lost="$(cat lost)" '
   $1 > lost { after++ } $1 <= lost { before++ } $2 != "ok" { failed++ } $3 > longest { longest = $3 }
   END { exit !(before >= 20 && after >= 40 && !failed && longest < 5000) }' jobs-1 jobs-2 || failed "jobs did not go on"
-printf '\nfive nodes from this README, two of them lost and back, in %d s\n' $((SECONDS - began))
+printf '\nfive nodes from the deployment guide, two of them lost and back, in %d s\n' $((SECONDS - began))
 
 for page in ${pages[@]+"${pages[@]}"}; do follow "$page"; done

@@ -1,5 +1,5 @@
-# Configuration of a node that systemd runs. README.md says how to fill it in. hizod rejects unknown keys and names their line.
-# All keys are in /usr/share/doc/hizod/docs/running.md
+# Configuration of a node that systemd runs. docs/operate/deploy.md says how to fill it in. hizod rejects unknown keys and names their line.
+# All keys are in /usr/share/doc/hizod/docs/reference/configuration.md
 
 node: NODE                      # unique in the cluster; never change it
 data_dir: /var/lib/hizo/data

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/tpm.md on a simulated machine (machines.sh) with the packages of build/deb; make e2e SUITE=tpm.
+# Runs the commands of docs/operate/tpm.md on a simulated machine (machines.sh) with the packages of build/deb; make e2e SUITE=tpm.
 #
 # A block "```sh n1" runs on the machine, and "```sh workstation" here. "<!-- test: NAME -->" calls the function NAME below.
 # The machine's /dev/tpmrm0 is a pseudo-terminal that leads to swtpm, with the owner and mode that tpm-udev gives the real device.
@@ -84,6 +84,6 @@ while IFS= read -r line <&3; do
     '<!-- test: '*) read -r _ _ check _ <<<"$line" && "$check" </dev/null ;;
     *) block+=$line$'\n' ;;
   esac
-done 3<"$top/docs/tpm.md"
+done 3<"$top/docs/operate/tpm.md"
 [ "$finished" ] || fail "the page lacks its last check"
-echo "the commands of docs/tpm.md work"
+echo "the commands of docs/operate/tpm.md work"

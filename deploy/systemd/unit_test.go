@@ -12,23 +12,23 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// block returns the text of the first here-document of the README that is written to the named
+// block returns the text of the first here-document of the deployment guide that is written to the named
 // file.
 func block(t *testing.T, readme, file string) string {
 	t.Helper()
 	_, rest, ok := strings.Cut(readme, "cat > "+file+" <<'END'\n")
 	text, _, end := strings.Cut(rest, "END\n")
 	if !ok || !end {
-		t.Fatalf("README.md no longer writes %s", file)
+		t.Fatalf("deploy.md no longer writes %s", file)
 	}
 	return text
 }
 
-// TestSecurity checks the `systemd-analyze security` scores that README.md states. It fails if a
+// TestSecurity checks the `systemd-analyze security` scores that deploy.md states. It fails if a
 // change to the unit raises or lowers them.
 func TestSecurity(t *testing.T) {
 	testenv.Integration(t, "systemd-analyze")
-	text, err := os.ReadFile("README.md")
+	text, err := os.ReadFile("../../docs/operate/deploy.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestSecurity(t *testing.T) {
 	promised := regexp.MustCompile(
 		`says \*\*([0-9.]+)\*\*, and with the drop-in .network\.conf. of step 3 \*\*([0-9.]+)\*\*`).FindStringSubmatch(readme)
 	if promised == nil {
-		t.Fatal("README.md does not say the two scores")
+		t.Fatal("deploy.md does not say the two scores")
 	}
 	unit, err := os.ReadFile("hizod.service")
 	if err != nil {
@@ -66,11 +66,11 @@ func TestSecurity(t *testing.T) {
 		return string(found[1])
 	}
 	if got := score(); got != promised[1] {
-		t.Errorf("the unit's exposure is %s; README.md says %s", got, promised[1])
+		t.Errorf("the unit's exposure is %s; deploy.md says %s", got, promised[1])
 	}
 	write("hizod.service.d/network.conf", block(t, readme, "/etc/systemd/system/hizod.service.d/network.conf"))
 	if got := score(); got != promised[2] {
-		t.Errorf("with the README's network.conf the exposure is %s; README.md says %s", got, promised[2])
+		t.Errorf("with the guide's network.conf the exposure is %s; deploy.md says %s", got, promised[2])
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 
 var browsers = flag.Int("browsers", 100, "connections that the open pages of the benchmark share")
 
-// BenchmarkPage measures the three performance figures in docs/web.md on the leader of a three-node
+// BenchmarkPage measures the three performance figures in docs/operate/web-ui.md on the leader of a three-node
 // cluster. Run it once, with -benchtime 1x.
 func BenchmarkPage(b *testing.B) {
 	const secrets, writers, pages, people = 20_000, 50, 500, 20

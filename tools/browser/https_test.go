@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// turnOnHTTPS gives each node in turn a certificate, as docs/web.md describes, and returns a TLS
+// turnOnHTTPS gives each node in turn a certificate, as docs/operate/web-ui.md describes, and returns a TLS
 // configuration that trusts the certificates. Afterward the web UI is reached at n1's address,
 // because the load balancer of `hizod dev` exits once all of its original node processes have been
 // replaced.

@@ -1,4 +1,4 @@
-"""Runs docs/migrate-from-vault.md against a real Vault. With RECORD=1 it writes the transcript anew."""
+"""Runs docs/guides/migrate-from-vault.md against a real Vault. With RECORD=1 it writes the transcript anew."""
 import os
 import re
 import socket
@@ -9,7 +9,7 @@ import hvac
 
 from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, follower, hizo, run
 
-PAGE = HERE / "../../docs/migrate-from-vault.md"
+PAGE = HERE / "../../docs/guides/migrate-from-vault.md"
 
 
 class Migration(unittest.TestCase):

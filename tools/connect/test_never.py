@@ -1,4 +1,4 @@
-"""What must never be possible, one class for each line of docs/connect-tests.md. test_rotation.py has the last line."""
+"""What must never be possible, one class for each line of docs/internals/testing.md. test_rotation.py has the last line."""
 
 import ctypes
 import gzip

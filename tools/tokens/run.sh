@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries Hizo with the tokens of Debian's packages, and prints their lines for docs/tokens.md. `make e2e SUITE=tokens` builds what it needs.
+# Tries Hizo with the tokens of Debian's packages, and prints their lines for docs/operate/hsm.md. `make e2e SUITE=tokens` builds what it needs.
 #
 #   tools/tokens/run.sh [KIND...]      the kinds are those of setup.sh; default: all
 #

@@ -1,5 +1,5 @@
 // Package attention derives the conditions of the cluster and its nodes from a cluster.Status. Its
-// functions do no I/O. docs/status.md documents the conditions and their thresholds.
+// functions do no I/O. docs/operate/monitoring.md documents the conditions and their thresholds.
 package attention
 
 import (

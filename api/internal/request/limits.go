@@ -78,7 +78,7 @@ type Limits struct {
 	Hashing int // maximum number of concurrent password hash computations (argon2id)
 }
 
-// defaultLimits are documented in docs/limits.md.
+// defaultLimits are documented in docs/reference/limits.md.
 var defaultLimits = Limits{
 	Message:  1 << 20,
 	Small:    64 << 10,

@@ -40,7 +40,7 @@ func (c *chunkWriter) flush() error {
 	return c.send(bytes.Clone(c.buf.Bytes()))
 }
 
-// Export streams the audit log in the format of docs/audit-format.md. Encrypted fields stay
+// Export streams the audit log in the format of docs/reference/formats.md. Encrypted fields stay
 // encrypted.
 func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingServer[hizov1.ExportChunk]) error {
 	export := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditExport)}}

@@ -57,7 +57,7 @@ func (s *Service) verifyAttestation(
 	result, err := s.node.Membership().Attest(ctx, m, roots)
 	if err != nil {
 		return nil, apierror.Conflict(
-			"%s has not proven that its keys live in a TPM: %v. docs/attestation.md says what to do", m.ID, err)
+			"%s has not proven that its keys live in a TPM: %v. docs/operate/tpm.md says what to do", m.ID, err)
 	}
 	issuer := sha256.Sum256(result.Issuer.Raw)
 	return &hizov1.AttestResponse{

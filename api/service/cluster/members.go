@@ -22,7 +22,7 @@ import (
 const (
 	maxStabilize = time.Hour
 	// minCleanUp is the shortest delay that can be set for removing unreachable members. It is long
-	// enough for a node restart, but maybe not for an upgrade. See docs/membership.md.
+	// enough for a node restart, but maybe not for an upgrade. See docs/operate/membership.md.
 	minCleanUp = 30 * time.Second
 	maxCleanUp = 366 * 24 * time.Hour
 

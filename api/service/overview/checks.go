@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Thresholds of the conditions. docs/status.md documents them.
+// Thresholds of the conditions. docs/operate/monitoring.md documents them.
 const (
 	day = 24 * time.Hour
 

@@ -282,7 +282,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 // "user/NAME", or "" for the cluster. The action determines the expected form.
 func parseResource(action policy.Action, text string) (policy.Resource, error) {
 	if !policy.IsAction(action) {
-		return policy.Resource{}, apierror.Invalid("action", "unknown action: see docs/policies.md")
+		return policy.Resource{}, apierror.Invalid("action", "unknown action: see docs/concepts/access-control.md")
 	}
 	if len(text) > name.MaxVault+1+name.MaxPath {
 		return policy.Resource{}, apierror.Invalid("resource", "no resource has so long a name")

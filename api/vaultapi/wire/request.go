@@ -41,7 +41,7 @@ func Parse(r *http.Request) (Request, error) {
 		return Request{}, Invalid("the query names version or list twice")
 	}
 	if query.Get("help") != "" {
-		return Request{}, Invalid("help is not supported: read docs/vault.md")
+		return Request{}, Invalid("help is not supported: read docs/reference/vault-api.md")
 	}
 	verb := r.Method
 	if verb == http.MethodPut {

@@ -2,7 +2,7 @@
 // agent share it.
 //
 // Standard Vault clients decode responses strictly, so every field must have the same JSON type as
-// in Vault. docs/vault.md lists the supported calls.
+// in Vault. docs/reference/vault-api.md lists the supported calls.
 package wire
 
 import (
@@ -104,12 +104,12 @@ func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
 // NoRoute returns the 404 error for a path that is not part of the API.
 func NoRoute() *Error {
 	return Errorf(http.StatusNotFound,
-		"unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/vault.md lists all paths")
+		"unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/reference/vault-api.md lists all paths")
 }
 
 // WrongVerb returns the 405 error for a known path with an unsupported HTTP method.
 func WrongVerb() *Error {
-	return Errorf(http.StatusMethodNotAllowed, "unsupported operation: docs/vault.md lists the methods of each path")
+	return Errorf(http.StatusMethodNotAllowed, "unsupported operation: docs/reference/vault-api.md lists the methods of each path")
 }
 
 // WriteError sends an error response. If err is not an *Error, the response is a 500 that omits the

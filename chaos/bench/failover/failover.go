@@ -1,5 +1,5 @@
 // Package failover measures how long clients cannot write when the leader of a three-node cluster
-// is killed or transfers leadership. docs/failover.md describes the method. The -out flag updates
+// is killed or transfers leadership. docs/concepts/high-availability.md describes the method. The -out flag updates
 // the results in that file.
 package failover
 
@@ -134,7 +134,7 @@ func histogram(k kind, gaps []time.Duration) string {
 	return b.String()
 }
 
-// Markers around the generated part of docs/failover.md.
+// Markers around the generated part of docs/concepts/high-availability.md.
 const (
 	beginMarker = "<!-- figures of make bench SCENARIO=failover: begin -->\n"
 	endMarker   = "<!-- figures of make bench SCENARIO=failover: end -->\n"

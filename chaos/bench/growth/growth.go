@@ -1,6 +1,6 @@
 // Package growth compares two clusters, one with a small audit log and one with a large log. It
 // fails if an operation costs more than twice as much with the large log. It needs about 20 GB of
-// disk. docs/sizing.md has the results.
+// disk. docs/concepts/scaling.md has the results.
 package growth
 
 import (

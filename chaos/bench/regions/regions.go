@@ -1,7 +1,7 @@
 // Package regions measures the latency of a cluster whose nodes and clients are in distant regions.
 // The benchmark fails if an operation by a single client takes more than 1.5 times as long as its
 // required network round trips. It also fails if leadership does not return to the preferred
-// leader. docs/regions.md has the results.
+// leader. docs/operate/multi-region.md has the results.
 package regions
 
 import (

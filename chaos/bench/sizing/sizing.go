@@ -3,7 +3,7 @@
 //
 // It starts no cluster. It applies the records that a cluster would commit, with encrypted values,
 // directly to one state machine. Raft's log is left out, because its size is bounded
-// (docs/sizing.md).
+// (docs/concepts/scaling.md).
 package sizing
 
 import (

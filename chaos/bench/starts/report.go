@@ -98,7 +98,7 @@ func aims() (list []aim) {
 		aim{row: burst{part: "large"}.row(rowMemory), most: 400})
 }
 
-// markdown returns the section of docs/bench.md.
+// markdown returns the section of docs/reference/benchmarks.md.
 func (r *report) markdown(o *options) string {
 	var b strings.Builder
 	b.WriteString("## Job starts\n\nA job start is a new TLS connection, a login, and the delivery of N values. `make bench SCENARIO=starts` measures it and writes this section.\n\n")

@@ -148,7 +148,7 @@ func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 			continue // an invalid signature does not prove that this node signed the checkpoint
 		}
 		return fmt.Errorf("%w: this node signed %d records, and the file %s remembers %d: it was deleted or is an old copy; "+
-			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", replica.ErrCheckpoint, cp.Size, cm.head.Path, last.Size)
+			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/reference/configuration.md)", replica.ErrCheckpoint, cp.Size, cm.head.Path, last.Size)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ const (
 )
 
 // ErrDiskFull means that the leader's disk is nearly full. Nothing was proposed.
-var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: an administrator can still log in and free space (docs/runbooks/full-disks.md)")
+var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: an administrator can still log in and free space (docs/operate/outages.md)")
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {

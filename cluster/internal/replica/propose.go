@@ -21,7 +21,7 @@ const (
 	maxQueueCount = 16384
 	// maxInflightEntries is how many log entries Raft may be committing at once. A limit of 2 gives
 	// more throughput on an idle machine. A limit of 1 is faster on a busy machine, because each
-	// entry then batches more records (docs/bench.md).
+	// entry then batches more records (docs/reference/benchmarks.md).
 	maxInflightEntries = 1
 )
 

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 }
 
 // rotateRedis is a rotation program as an administrator would write one. It reads the JSON input
-// that docs/targets.md describes, and changes a Redis user.
+// that docs/reference/rotation-targets.md describes, and changes a Redis user.
 func rotateRedis(r io.Reader) int {
 	var in struct {
 		Stage   string

@@ -22,7 +22,7 @@ import (
 var shippedDescriptions embed.FS
 
 // description defines how to rotate an API key at one service, as a set of HTTP request templates.
-// docs/api-keys.md describes the format.
+// docs/guides/rotate-api-keys.md describes the format.
 type description struct {
 	URL      string   // default value of the "url" option
 	Accounts []string // default value of the "accounts" option

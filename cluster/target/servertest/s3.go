@@ -120,7 +120,7 @@ func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 }
 
 // User creates an IAM user and returns its first access key. The user can use S3 and rotate its own
-// keys, with the policy documented in docs/targets.md.
+// keys, with the policy documented in docs/reference/rotation-targets.md.
 func (s *S3) User(t testing.TB, name string) AccessKey {
 	t.Helper()
 	s.IAM(t, "CreateUser", "UserName", name)

@@ -32,7 +32,7 @@ import (
 
 const hookKey = "a-key-of-more-than-sixteen-bytes"
 
-// receiver receives webhooks and keeps one account, as docs/targets.md describes.
+// receiver receives webhooks and keeps one account, as docs/reference/rotation-targets.md describes.
 type receiver struct {
 	*httptest.Server
 	port int
@@ -358,18 +358,18 @@ func TestWebhookCheck(t *testing.T) {
 	}
 }
 
-// TestWebhookAsDocumented checks a real request with the receiver's code from docs/targets.md.
+// TestWebhookAsDocumented checks a real request with the receiver's code from docs/reference/rotation-targets.md.
 func TestWebhookAsDocumented(t *testing.T) {
 	t.Parallel()
 	python := testenv.Programs(t, "python3")
-	doc, err := os.ReadFile("../../../docs/targets.md")
+	doc, err := os.ReadFile("../../../docs/reference/rotation-targets.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, rest, found := strings.Cut(string(doc), "```python\n")
 	snippet, _, closed := strings.Cut(rest, "```")
 	if !found || !closed {
-		t.Fatal("docs/targets.md has no Python block")
+		t.Fatal("docs/reference/rotation-targets.md has no Python block")
 	}
 	var headers http.Header
 	var body []byte

@@ -1,4 +1,4 @@
-# What the examples assume that their reader has. See docs/examples.md.
+# What the examples assume that their reader has. See docs/internals/testing.md.
 
 # A .env file, and a program that fails unless it was given a password.
 project() {

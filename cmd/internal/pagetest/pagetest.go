@@ -27,7 +27,7 @@ func CheckAll(t *testing.T, root string, program *kong.Node) {
 			return err
 		case d.IsDir() && slices.Contains([]string{".git", "build", "testdata"}, d.Name()):
 			return fs.SkipDir
-		case filepath.Ext(path) != ".md" || d.Name() == "CHANGELOG.md" || d.Name() == "daily-use.md": // daily-use.md quotes wrong commands on purpose
+		case filepath.Ext(path) != ".md" || d.Name() == "CHANGELOG.md":
 			return nil
 		}
 		text, err := os.ReadFile(path)

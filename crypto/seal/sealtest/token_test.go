@@ -75,7 +75,7 @@ func (tok token) device(t *testing.T) sealtest.Device {
 }
 
 // TestToken runs the suite on the token that the flags name, and prints a line for the table in
-// docs/tokens.md.
+// docs/operate/hsm.md.
 func TestToken(t *testing.T) {
 	tok := chosenToken(t)
 	// After a signal, the running test finishes and removes its keys, and no further test starts.

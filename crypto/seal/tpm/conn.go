@@ -36,7 +36,7 @@ func (s *Seal) withConn(f func(*conn) error) error {
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("%w (%v)", ErrAccess, err)
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("%w (%s does not exist: switch the TPM on in the firmware, and under systemd install the drop-in tpm.conf of docs/tpm.md)",
+		return fmt.Errorf("%w (%s does not exist: switch the TPM on in the firmware, and under systemd install the drop-in tpm.conf of docs/operate/tpm.md)",
 			seal.ErrDevice, s.cfg.Device)
 	case err != nil:
 		return fmt.Errorf("%w (%v)", seal.ErrDevice, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-const rejoinAdvice = `remove the node from the cluster and join it again (docs/tpm.md, "Starting over")`
+const rejoinAdvice = `remove the node from the cluster and join it again (docs/operate/tpm.md, "Starting over")`
 
 var (
 	// ErrOtherTPM means that the TPM lacks the keys or the NV index that the state file names.
@@ -33,7 +33,7 @@ var (
 		"list its keys with `tpm2_getcap handles-persistent`, and remove unused ones with `tpm2_evictcontrol`")
 	// ErrAccess means that this process lacks permission to open the device.
 	ErrAccess = errors.New("this user is not allowed to open the TPM; install the package tpm-udev and add the user to the group tss, " +
-		"or under systemd install the drop-in tpm.conf (docs/tpm.md)")
+		"or under systemd install the drop-in tpm.conf (docs/operate/tpm.md)")
 )
 
 func isAny(err error, codes ...tpm2.TPMRC) bool {

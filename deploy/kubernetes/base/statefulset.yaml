@@ -50,7 +50,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: HIZO_DOMAIN
               value: hizo-peers.$(HIZO_NAMESPACE).svc
-            - name: HIZO_FIRST # this node waits to be initialized; see README.md, "Replace a node whose disk is lost"
+            - name: HIZO_FIRST # this node waits to be initialized; see docs/operate/deploy-kubernetes.md
               value: hizo-0
             - name: GOMEMLIMIT # below the memory limit, because this does not count the database's cache and the HSM's library
               value: 800MiB
@@ -103,4 +103,4 @@ spec:
       spec:
         accessModes: [ReadWriteOncePod]
         resources:
-          requests: {storage: 10Gi} # can't be changed later; see docs/sizing.md
+          requests: {storage: 10Gi} # can't be changed later; see docs/concepts/scaling.md

@@ -1,4 +1,4 @@
-"""The transport over the socket of `hizo agent` (docs/agent.md)."""
+"""The transport over the socket of `hizo agent` (docs/guides/agent.md)."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Calls to the cluster (docs/http.md): TLS, the token, and the search for the leader."""
+"""Calls to the cluster (docs/reference/http-api.md): TLS, the token, and the search for the leader."""
 
 import encodings.idna  # noqa: F401  socket would import it later, when a fork does not wait for that
 import os

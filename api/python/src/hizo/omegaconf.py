@@ -1,4 +1,4 @@
-"""Resolvers for OmegaConf, and with it for Hydra and Kedro. See docs/python-settings.md.
+"""Resolvers for OmegaConf, and with it for Hydra and Kedro. See docs/guides/python-settings.md.
 
     ${hizo:'ml/db#password'}           a hizo.Secret; OmegaConf needs the quotes because of the #
     ${hizo.reveal:'ml/db#password'}    its text

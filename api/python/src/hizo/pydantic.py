@@ -1,4 +1,4 @@
-"""A source for pydantic-settings. See docs/python-settings.md."""
+"""A source for pydantic-settings. See docs/guides/python-settings.md."""
 
 from collections.abc import Mapping
 

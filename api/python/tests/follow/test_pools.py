@@ -302,7 +302,7 @@ def test_mistakes_are_rejected_at_once(account, pool):
 
 def test_the_examples_of_the_page(accounts, agent, use, capsys):
     use(agent.env)
-    page = (PACKAGE.parents[1] / "docs/python-rotation.md").read_text()
+    page = (PACKAGE.parents[1] / "docs/guides/python.md").read_text()
     for name, account in {"db": accounts["postgres"], "cache": accounts["redis"]}.items():
         page = page.replace(f"{name}.internal", f"{servers.HOST}:{account.server.port}").replace(f"ml/{name}", account.secret)
     names = {}

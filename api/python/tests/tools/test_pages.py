@@ -1,4 +1,4 @@
-"""Runs pages of docs/ from top to bottom in one shell. docs/examples.md explains the marks."""
+"""Runs pages of docs/ from top to bottom in one shell. docs/internals/testing.md explains the marks."""
 
 import os
 import re
@@ -13,10 +13,10 @@ pytestmark = pytest.mark.heavy
 STEP = re.compile(r"<!-- run: (.*?) -->|(?:<!-- file: (\S+) -->\s*)?^```(\w*)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", ["python-airflow.md", "python-aws.md", "python-settings.md"])
+@pytest.mark.parametrize("page", ["airflow.md", "python-aws.md", "python-settings.md"])
 def test_page(cluster, tmp_path, page):
     script, shown = [], []
-    text = (PACKAGE.parents[1] / "docs" / page).read_text().replace(":8101", f":{free_port()}")
+    text = (PACKAGE.parents[1] / "docs/guides" / page).read_text().replace(":8101", f":{free_port()}")
     for hidden, file, language, block in STEP.findall(text):
         if file:
             (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The target of docs/python-speed.md that does not depend on the machine's load. bench.py checks the times."""
+"""The target of docs/reference/benchmarks.md that does not depend on the machine's load. bench.py checks the times."""
 
 from bench import import_cost
 

@@ -22,7 +22,7 @@ import (
 // maxProcessName is the maximum length of a client process's ID and of its name, in bytes.
 const maxProcessName = 64
 
-// routeSecrets registers the endpoints that docs/agent.md describes under "Secrets on demand". Only
+// routeSecrets registers the endpoints that docs/guides/agent.md describes under "Secrets on demand". Only
 // users whose socket.allow entry lists secrets can call these endpoints.
 func (s *socket) routeSecrets(mux *http.ServeMux) {
 	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *peerConn) error{

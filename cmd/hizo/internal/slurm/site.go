@@ -171,7 +171,7 @@ func makeKey(dir string) (key jose.JSONWebKey, err error) {
 func readKey(dir string) (key jose.JSONWebKey, err error) {
 	path := filepath.Join(dir, keyFile)
 	if st, err := os.Stat(path); err == nil && st.Mode().Perm()&0o077 != 0 {
-		return key, fmt.Errorf("others can read %s (mode %04o), and could impersonate every job: replace the key (docs/slurm.md)", path, st.Mode().Perm())
+		return key, fmt.Errorf("others can read %s (mode %04o), and could impersonate every job: replace the key (docs/guides/slurm.md)", path, st.Mode().Perm())
 	}
 	err = readJSON(dir, keyFile, &key)
 	return key, err

@@ -1,4 +1,4 @@
-// Package config reads and validates the YAML configuration file of a node. docs/running.md
+// Package config reads and validates the YAML configuration file of a node. docs/reference/configuration.md
 // describes every key.
 package config
 

@@ -119,16 +119,16 @@ func TestConfigErrorsQuoteNothing(t *testing.T) {
 	}
 }
 
-// docs/running.md must document exactly the configuration keys that exist.
+// docs/reference/configuration.md must document exactly the configuration keys that exist.
 func TestEveryKeyIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/running.md")
+	page, err := os.ReadFile("../../../../docs/reference/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, text, _ := strings.Cut(string(page), "<!-- every key -->\n```yaml\n")
 	text, _, _ = strings.Cut(text, "```\n")
 	if err := yaml.UnmarshalWithOptions([]byte(text), new(Config), yaml.Strict()); err != nil {
-		t.Errorf("docs/running.md: %v", err)
+		t.Errorf("docs/reference/configuration.md: %v", err)
 	}
 	var shown map[string]any
 	if err := yaml.Unmarshal([]byte(text), &shown); err != nil {
@@ -150,7 +150,7 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 			name := field.Tag.Get("yaml")
 			value, ok := keys[name]
 			if !ok {
-				t.Errorf("docs/running.md does not show %s%s", where, name)
+				t.Errorf("docs/reference/configuration.md does not show %s%s", where, name)
 				continue
 			}
 			if field.Type.Kind() == reflect.Map { // map keys are names that the administrator chooses, not configuration keys

@@ -38,7 +38,7 @@ func (c TPM) check(bad func(format string, args ...any)) {
 		bad("seal.tpm.boot.pcrs: name at least one PCR from 0 to %d, for example [4, 7, 8, 9]", tpm.MaxPCR)
 	}
 	if c.Boot.ApproverFile == "" {
-		bad("seal.tpm.boot.approver_file: missing; the public key that approves boot states (docs/tpm.md)")
+		bad("seal.tpm.boot.approver_file: missing; the public key that approves boot states (docs/operate/tpm.md)")
 	}
 	if c.Boot.ApprovalsFile == "" {
 		bad("seal.tpm.boot.approvals_file: missing; the file for the output of `hizod tpm approve`")
@@ -57,7 +57,7 @@ func (c TPM) Load() (tpm.Config, error) {
 	}
 	key, ok := KeyFromPEM(text, x509.ParsePKIXPublicKey).(*ecdsa.PublicKey)
 	if !ok {
-		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %s is not a public P-256 key in PEM; docs/tpm.md shows how to generate one", c.Boot.ApproverFile)
+		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %s is not a public P-256 key in PEM; docs/operate/tpm.md shows how to generate one", c.Boot.ApproverFile)
 	}
 	cfg.Boot = &tpm.Boot{Approver: key, PCRs: c.Boot.PCRs, Approvals: c.Boot.ApprovalsFile}
 	return cfg, nil
@@ -96,7 +96,7 @@ func (c *Config) CheckTPMOfMember() error {
 	}
 	if _, err := os.Stat(c.Seal.TPM.File); err != nil {
 		return fmt.Errorf("this node has no state file for its TPM (%w), and new keys would not open %s, which belongs to a member; "+
-			`put the file or the earlier seal.type back, or see "Starting over" in docs/tpm.md`, err, c.DataDir)
+			`put the file or the earlier seal.type back, or see "Starting over" in docs/operate/tpm.md`, err, c.DataDir)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-"""A secrets backend for Airflow 3.2.2 and later. See docs/python-airflow.md.
+"""A secrets backend for Airflow 3.2.2 and later. See docs/guides/airflow.md.
 
 Airflow ignores the errors of a backend and asks the next one, which may have an old value. Only
 AirflowSecretsBackendAccessDenied stops the search, so every failure becomes that error. Earlier versions of Airflow lack it.

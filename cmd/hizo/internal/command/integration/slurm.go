@@ -56,7 +56,7 @@ func (c *slurmSetupCmd) Run(s *cli.Session) error {
 	s.Note("1. Copy %s and %s to each compute node, with owners and modes.", c.Dir, program)
 	s.Note("2. As a SecurityEngineer: hizo auth issuer put slurm --url %s --keys %s --max-age %s",
 		c.URL, filepath.Join(c.Dir, slurm.PublicKeys), time.Duration(site.MaxAgeSeconds)*time.Second)
-	s.Note("3. Add this line to slurm.conf and restart Slurm. If you have a Prolog already, see docs/slurm.md.")
+	s.Note("3. Add this line to slurm.conf and restart Slurm. If you have a Prolog already, see docs/guides/slurm.md.")
 	return s.ShowDocument("slurm_conf", "Include "+filepath.Join(c.Dir, slurm.Settings)+"\n")
 }
 

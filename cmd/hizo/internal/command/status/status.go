@@ -68,7 +68,7 @@ func clusterProblem(nodes []cli.NodeStatus) *hizov1.GetOverviewResponse_Item {
 		return nil
 	case !leader:
 		return hizov1.ClusterNoLeader.Failure("", "No reachable node knows a leader, so reads and writes fail. "+
-			"Start or reconnect a majority of the voters. If they are lost, follow docs/recovery.md.", "hizo cluster status")
+			"Start or reconnect a majority of the voters. If they are lost, follow docs/operate/disaster-recovery.md.", "hizo cluster status")
 	case unsealed:
 		return nil
 	case sealFlag:
