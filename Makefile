@@ -114,6 +114,12 @@ generate: tools ## Regenerate the Go code and the OpenAPI description from the .
 	@tools/install-deps.sh --require protobuf-compiler
 	tools/generate.sh $(TOOLS)
 
+.PHONY: docs
+docs: $(TOOLS)/zensical/bin/zensical ## Build the documentation site into build/site
+	$< build --strict --clean
+	@! grep -rE '<(script|img|iframe)[^>]* src="(https?:)?//|<link[^>]* href="(https?:)?//' build/site --include='*.html' || \
+	  { echo 'the site loads assets from another host'; exit 1; }
+
 .PHONY: deb
 deb: build ## Build the Debian packages into build/deb
 	@deploy/debian/build.sh
@@ -152,6 +158,14 @@ $(TOOLS)/golangci-lint-$(GOLANGCI_LINT)/bin/golangci-lint:
 
 $(TOOLS)/versitygw: tools/s3/go.mod
 	$(GO) -C tools/s3 build -o ../../$@ github.com/versity/versitygw/cmd/versitygw
+
+$(TOOLS)/zensical/bin/zensical: tools/docs/requirements.txt
+	@tools/install-deps.sh --require python3-venv
+	python3 -m venv --clear $(TOOLS)/zensical && $(TOOLS)/zensical/bin/pip install --quiet --requirement $<
+
+.PHONY: pictures
+pictures:
+	python3 tools/docs/pictures.py
 
 .PHONY: sbom
 sbom: build

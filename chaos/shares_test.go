@@ -93,7 +93,7 @@ func TestWrongShares_Slow(t *testing.T) {
 		{"wrong under its number", changed(func(s *shares.Share) { s.Index = 3 }), []string{"wrong share", "number 3"}},
 		{"number nobody has", changed(func(s *shares.Share) { s.Index = 9 }), []string{"wrong share", "number 9"}},
 		{"another cluster", alien, []string{"another cluster"}},
-		{"another epoch", changed(func(s *shares.Share) { s.Deal[0] ^= 1 }), []string{"another deal"}},
+		{"another epoch", changed(func(s *shares.Share) { s.Deal[0] ^= 1 }), []string{"another share set"}},
 		{"a node's share", changed(func(s *shares.Share) { s.Set = shares.NodeSet }), []string{"other set"}},
 		{"mistyped", second[:20] + swap(second[20]) + second[21:], []string{"checksum"}},
 		{"cut short", second[:40], []string{"checksum", "40 characters"}},

@@ -258,7 +258,7 @@ func (s *peerServer) Share(ctx context.Context, req *peerpb.ShareRequest) (*peer
 	}
 	sealed, err := s.n.keys.ReleaseShare(ctx, m, req.Deal, req.PublicKey)
 	if err != nil {
-		s.n.log.Warn("rejected a share", "to", m.ID, "deal", req.Deal, "error", err)
+		s.n.log.Warn("rejected a share", "to", m.ID, "share_set", req.Deal, "error", err)
 	}
 	return &peerpb.ShareReply{Sealed: sealed}, err
 }
@@ -279,7 +279,7 @@ func (s *peerServer) StoreShare(ctx context.Context, req *peerpb.StoreShareReque
 	}
 	proof, err := s.n.keys.StoreShare(ctx, m, req)
 	if err != nil {
-		s.n.log.Warn("refused to store a share", "from", m.ID, "deal", req.Deal, "error", err)
+		s.n.log.Warn("did not store a share", "from", m.ID, "share_set", req.Deal, "error", err)
 	}
 	return &peerpb.StoreShareReply{Proof: proof}, err
 }

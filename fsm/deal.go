@@ -175,12 +175,12 @@ func (v *verifier) checkDeals() {
 	}
 	for _, number := range []uint64{cluster.Deal, cluster.PendingDeal} {
 		if number != 0 && find[Deal](v, objDeal(number)) == nil {
-			v.reportf("deal %d is missing", number)
+			v.reportf("share set %d is missing", number)
 		}
 	}
 	for _, o := range v.objects {
 		if d, ok := o.(*Deal); ok && d.Number > cluster.Deal && d.Number != cluster.PendingDeal && cluster.Deal != 0 {
-			v.reportf("deal %d is neither in force nor proposed", d.Number)
+			v.reportf("share set %d is neither in force nor proposed", d.Number)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 	var until int64
 	if b.Lifetime > 0 {
 		until = t.time + b.Lifetime
-		out.note = "end date " + timeText(until)
+		out.note = "expiry " + timeText(until)
 	}
 	noted := map[Ref]bool{} // references to several fields of one secret version count as one read
 	for i, ref := range b.Injection.Refs {

@@ -38,13 +38,13 @@ HIZOD_BEFORE := $(BEFORE:%=$(TOOLS)/hizod-at-%)
 HIZO_BEFORE  := $(BEFORE:%=$(TOOLS)/hizo-at-%)
 BENCH_BEFORE := $(BEFORE:%=$(TOOLS)/bench-at-%)
 
-bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## Compare job starts and bursts with Vault, and write docs/reference/benchmarks.md; BEFORE=COMMIT adds that commit (6 minutes)
+bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## Compare job starts and bursts with Vault, and write build/bench/starts.md; BEFORE=COMMIT adds that commit (6 minutes)
 	@tools/install-deps.sh --require softhsm2
-	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out docs/reference/benchmarks.md $(ARGS)
+	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out build/bench/starts.md $(ARGS)
 
-bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write docs/reference/benchmarks.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
+bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write build/bench/throughput.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
-	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out docs/reference/benchmarks.md $(ARGS)
+	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out build/bench/throughput.md $(ARGS)
 
 bench-http: hizod bench-tool $(HIZOD_BEFORE) ## Compare the CPU time of a gRPC reveal with HTTP, and with BEFORE=COMMIT (3 minutes)
 	@tools/install-deps.sh --require softhsm2
@@ -60,9 +60,9 @@ bench-dos: hizod bench-tool ## Measure denial-of-service attacks on a cluster, a
 	@tools/install-deps.sh softhsm2 iproute2 nftables
 	$(TOOLS)/bench dos $(ARGS)
 
-bench-failover: hizod bench-tool ## Measure pauses when the leader dies or changes, and write docs/concepts/high-availability.md; ARGS='-trials 5'
+bench-failover: hizod bench-tool ## Measure pauses when the leader dies or changes, and write build/bench/failover.md; ARGS='-trials 5'
 	@tools/install-deps.sh softhsm2
-	$(TOOLS)/bench failover -out docs/concepts/high-availability.md $(ARGS)
+	$(TOOLS)/bench failover -out build/bench/failover.md $(ARGS)
 
 bench-overload: hizod bench-tool ## Measure goodput at five times the load that the cluster can serve, and fail below 80% of the peak
 	$(TOOLS)/bench overload $(ARGS)

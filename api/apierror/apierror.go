@@ -181,7 +181,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeKeyExhausted},
 	},
 	hizov1.ReasonWrongShare: {
-		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered",
+		code: codes.InvalidArgument, next: "this is not a share of the current share set: check what was entered",
 		passThrough: true,
 		errs: []error{
 			shares.ErrText, shares.ErrFormat, shares.ErrOtherCluster, shares.ErrOtherSet, shares.ErrOtherDeal,

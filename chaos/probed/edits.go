@@ -95,8 +95,8 @@ var edits = []overlay.Edit{
 	},
 	{
 		File: "cluster/internal/keys/reshare.go",
-		Old:  "	d.log.Info(\"dealt node shares\",",
-		New:  "	" + hit("deal/committed") + "\n	d.log.Info(\"dealt node shares\",",
+		Old:  "	d.log.Info(\"distributed node shares\",",
+		New:  "	" + hit("deal/committed") + "\n	d.log.Info(\"distributed node shares\",",
 	},
 
 	imports("cluster/internal/keys/rotate_root.go"),

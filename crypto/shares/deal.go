@@ -26,7 +26,7 @@ var (
 	ErrOtherSet = errors.New("this share belongs to the other set: nodes and key holders have different shares")
 	// ErrOtherDeal means that a share belongs to an earlier or later set of Shamir shares than the
 	// expected one.
-	ErrOtherDeal = errors.New("this share is from another deal; use the newest share")
+	ErrOtherDeal = errors.New("this share is from another share set; use the newest share")
 	// ErrWrongShare matches any *WrongShareError in errors.Is.
 	ErrWrongShare = errors.New("wrong share")
 	// ErrDuplicateShare matches any *DuplicateShareError in errors.Is.
@@ -35,7 +35,7 @@ var (
 	ErrTooFew = errors.New("not enough shares")
 	// ErrProof means that a node did not prove possession of its share.
 	ErrProof = errors.New(
-		"the proof does not match the share: the node can't read its share, or the proof belongs to another deal")
+		"the proof does not match the share: the node can't read its share, or the proof belongs to another share set")
 	// ErrThreshold means that the threshold or the number of shares is out of range.
 	ErrThreshold = fmt.Errorf("the threshold must be at least 1 and at most the number of shares, and those at most %d",
 		MaxCount)
@@ -46,7 +46,7 @@ type WrongShareError struct{ Index uint8 }
 
 // Error names the share's index, but not its value.
 func (e *WrongShareError) Error() string {
-	return fmt.Sprintf("wrong share: number %d differs from the dealt one; check the text for mistakes", e.Index)
+	return fmt.Sprintf("wrong share: number %d differs from the one that was issued; check the text for mistakes", e.Index)
 }
 
 // Is reports whether target is ErrWrongShare.
@@ -152,7 +152,7 @@ func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 	key, err := hkdf.Key(sha256.New, ikm, aad.Tuple("hizo/deal/v1", d.Cluster[:], []byte{byte(d.Set)}, d.ID[:]),
 		"hizo/deal/secret/v1", 32)
 	if err != nil {
-		return secret.Bytes{}, fmt.Errorf("derive the dealt secret: %w", err)
+		return secret.Bytes{}, fmt.Errorf("derive the shared secret: %w", err)
 	}
 	return secret.New(key), nil
 }

@@ -63,7 +63,7 @@ var (
 	// ErrText means that a text is not a share.
 	ErrText = sharetext.ErrText
 	// ErrFormat means that data is not a valid encoding of a Share or a Deal.
-	ErrFormat = errors.New("not a share or deal of a known format")
+	ErrFormat = errors.New("not a share or share set of a known format")
 )
 
 // Share is the share of one node or key holder. Printing or logging it does not reveal its value.
@@ -79,7 +79,7 @@ type Share struct {
 // ID returns a description that identifies the share in messages. It does not contain the share's
 // value.
 func (s Share) ID() string {
-	return fmt.Sprintf("%s share %d of deal %s", s.Set, s.Index, s.Deal)
+	return fmt.Sprintf("%s share %d of share set %s", s.Set, s.Index, s.Deal)
 }
 
 // String implements fmt.Stringer.

@@ -135,7 +135,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The audit log grows without signed checkpoints'
-          description: 'A majority of the members has to sign. A node that refuses to sign says why in its log: its state may have been rolled back.'
+          description: 'A majority of the members has to sign. A node that does not sign says why in its log: its state may have been rolled back.'
       - alert: HizoForgedRecords
         expr: 'increase(hizo_forged_records_total[1h]) > 0'
         for: 0m
@@ -225,7 +225,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'A voter has no share of the current deal'
+          summary: 'A voter has no share of the current share set'
           description: 'Unsealing by quorum has one node less to rely on: hizo cluster members.'
       - alert: HizoMemberUnapproved
         expr: 'max by (job) (hizo_members{state="unapproved"}) > 0'

@@ -58,7 +58,7 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: The audit log grows without signed checkpoints
-              description: 'A majority of the members has to sign. A node that refuses to sign says why in its log: its state may have been rolled back.'
+              description: 'A majority of the members has to sign. A node that does not sign says why in its log: its state may have been rolled back.'
       - eval_time: 15m
         alertname: HizoDiskLow
         exp_alerts:

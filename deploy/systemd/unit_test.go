@@ -34,7 +34,7 @@ func TestSecurity(t *testing.T) {
 	}
 	readme := string(text)
 	promised := regexp.MustCompile(
-		`says \*\*([0-9.]+)\*\*, and with the drop-in .network\.conf. of step 3 \*\*([0-9.]+)\*\*`).FindStringSubmatch(readme)
+		`score is \*\*([0-9.]+)\*\*, or \*\*([0-9.]+)\*\* with the .network\.conf. drop-in`).FindStringSubmatch(readme)
 	if promised == nil {
 		t.Fatal("deploy.md does not say the two scores")
 	}

@@ -260,7 +260,7 @@ func warnings(st cluster.Status) []string {
 	}
 	if st.Initialized && st.Deal == 0 {
 		out = append(out,
-			"the nodes hold no shares yet: after a restart, key holders have to unseal; shares are dealt once there are three voters")
+			"the nodes hold no shares yet: after a restart, key holders have to unseal; shares are distributed once there are three voters")
 	}
 	if voters == 2 {
 		out = append(out, "two voters: if one is lost, so is the quorum; add a third")

@@ -41,7 +41,7 @@ var topics = []topic{
 
 // Results of topic.check that are not failures of this node.
 var (
-	errHidden    = errors.New("the caller may not see some items")
+	errHidden    = errors.New("some items are hidden from the caller")
 	errNotPolled = errors.New("some members have not reported to this leader yet")
 )
 

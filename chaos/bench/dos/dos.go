@@ -1,5 +1,5 @@
 // Package dos measures how denial-of-service attacks on a cluster affect its other clients, and
-// fails if a result exceeds its limit. docs/concepts/high-availability.md describes the method.
+// fails if a result exceeds its limit. docs/internals/testing.md describes the method.
 package dos
 
 import (

@@ -1,6 +1,5 @@
 // Package failover measures how long clients cannot write when the leader of a three-node cluster
-// is killed or transfers leadership. docs/concepts/high-availability.md describes the method. The -out flag updates
-// the results in that file.
+// is killed or transfers leadership. docs/reference/benchmarks.md has the method and the results.
 package failover
 
 import (
@@ -31,7 +30,7 @@ type options struct {
 func Run(ctx context.Context, args []string) error {
 	o := options{Config: testbed.Config{Nodes: 3, HSM: "auto", Loopback: true}}
 	flags := harness.NewFlags("failover", &o.Config)
-	flags.StringVar(&o.out, "out", "", "also write the results into this file, between its markers")
+	flags.StringVar(&o.out, "out", "", "also write the report to this Markdown file")
 	flags.StringVar(&o.only, "only", "", "kinds of trials, separated by commas: kill, transfer, term (default: all)")
 	flags.IntVar(&o.trials, "trials", 20, "trials of each kind")
 	flags.IntVar(&o.writers, "writers", 16, "number of clients; each has one write in flight")
@@ -114,7 +113,7 @@ func measure(ctx context.Context, o options, out io.Writer) (err error) {
 	fmt.Fprintf(&b, "\n%s\n\n```\n%s```\n", verdict, histograms.String())
 	fmt.Fprint(out, "\n", b.String())
 	if o.out != "" {
-		return insertResults(o.out, b.String())
+		return harness.WriteReport(o.out, b.String())
 	}
 	return nil
 }
@@ -132,25 +131,6 @@ func histogram(k kind, gaps []time.Duration) string {
 			(from+k.bucket).Milliseconds(), n, strings.Repeat("#", n)), " "))
 	}
 	return b.String()
-}
-
-// Markers around the generated part of docs/concepts/high-availability.md.
-const (
-	beginMarker = "<!-- figures of make bench SCENARIO=failover: begin -->\n"
-	endMarker   = "<!-- figures of make bench SCENARIO=failover: end -->\n"
-)
-
-func insertResults(path, text string) error {
-	doc, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	before, rest, ok := strings.Cut(string(doc), beginMarker)
-	_, after, there := strings.Cut(rest, endMarker)
-	if !ok || !there {
-		return fmt.Errorf("%s has no markers for the results", path)
-	}
-	return os.WriteFile(path, []byte(before+beginMarker+"\n"+text+"\n"+endMarker+after), 0o644)
 }
 
 func ms(d time.Duration) string { return fmt.Sprintf("%d ms", d.Milliseconds()) }

@@ -1,8 +1,6 @@
 package failover
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -20,24 +18,6 @@ func TestDistribution(t *testing.T) {
 	}
 	if harness.Quantile(gaps, 0.5) != 19*time.Millisecond || harness.Quantile(gaps, 0.95) != 41*time.Millisecond {
 		t.Error("percentiles are off")
-	}
-}
-
-func TestResultsGoBetweenTheMarkers(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "x.md")
-	if err := os.WriteFile(path, []byte("a\n"+beginMarker+"old\n"+endMarker+"b\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		if err := insertResults(path, "new\n"); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if got, _ := os.ReadFile(path); string(got) != "a\n"+beginMarker+"\nnew\n\n"+endMarker+"b\n" {
-		t.Errorf("got %q", got)
-	}
-	if err := insertResults(os.DevNull, "new\n"); err == nil {
-		t.Error("a file without markers was accepted")
 	}
 }
 

@@ -1,6 +1,6 @@
 // Package soak runs a steady mixed load on three nodes for a long time, and prints their resource
 // usage. It fails if a resource keeps growing or a node exceeds its memory limit. docs/internals/testing.md has
-// the rules and the results.
+// the rules.
 package soak
 
 import (

@@ -98,10 +98,10 @@ func aims() (list []aim) {
 		aim{row: burst{part: "large"}.row(rowMemory), most: 400})
 }
 
-// markdown returns the section of docs/reference/benchmarks.md.
+// markdown returns the full report. docs/reference/benchmarks.md summarizes it.
 func (r *report) markdown(o *options) string {
 	var b strings.Builder
-	b.WriteString("## Job starts\n\nA job start is a new TLS connection, a login, and the delivery of N values. `make bench SCENARIO=starts` measures it and writes this section.\n\n")
+	b.WriteString("## Job starts\n\nA job start is a new TLS connection, a login, and the delivery of N values. `make bench SCENARIO=starts` measures it.\n\n")
 	var versions []string
 	for _, s := range r.systems {
 		if s.name != vaultBest {

@@ -60,7 +60,7 @@ func Run(ctx context.Context, args []string) (err error) {
 		"also run the part nat with the older build, which can take over three minutes")
 	flags.StringVar(&o.vault, "vault", "", "path of Vault or OpenBao to compare with")
 	flags.StringVar(&o.HSM, "hsm", "auto", "seal of the Hizo nodes: auto, softhsm or software")
-	flags.StringVar(&o.out, "out", "", "also write the report to its section of this Markdown file")
+	flags.StringVar(&o.out, "out", "", "also write the report to this Markdown file")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of rounds of the parts idle, cpu and run")
 	flags.IntVar(&o.burstRounds, "burst-rounds", 1, "number of rounds of the bursts")
 	flags.IntVar(&o.jobs, "jobs", 2000, "number of jobs in a burst; the part large has five times as many")
@@ -98,7 +98,7 @@ func Run(ctx context.Context, args []string) (err error) {
 	text := b.markdown(&o)
 	fmt.Print("\n", text)
 	if o.out != "" {
-		err = harness.WriteSection(o.out, text)
+		err = harness.WriteReport(o.out, text)
 	}
 	return errors.Join(append(b.faults, err)...)
 }

@@ -87,7 +87,7 @@ func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("## Reveals and puts\n\nThese are single requests on open connections. `make bench SCENARIO=throughput` measures them and writes this section. [performance.md](performance.md) explains the figures.\n\n")
+	b.WriteString("## Reveals and puts\n\nThese are single requests on open connections. `make bench SCENARIO=throughput` measures them.\n\n")
 	fmt.Fprintf(&b, "- **When and where**: %s; %d CPUs, %s.\n", time.Now().UTC().Format(time.DateOnly),
 		runtime.NumCPU(), runtime.Version())
 	fmt.Fprintf(&b,

@@ -55,7 +55,7 @@ func newFlags(scenario string, o *options) *flag.FlagSet {
 func Run(ctx context.Context, args []string) error {
 	var o options
 	flags := newFlags("throughput", &o)
-	flags.StringVar(&o.out, "out", "", "also write the report to its section of this Markdown file")
+	flags.StringVar(&o.out, "out", "", "also write the report to this Markdown file")
 	flags.DurationVar(&o.duration, "duration", 3*time.Second, "duration of each measurement")
 	flags.BoolVar(&o.httpCost, "http-cost", false, "also run the rounds of the scenario http")
 	flags.StringVar(&o.etcd, "etcd", "", "path of etcd to compare with")
@@ -142,7 +142,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 	text := rep.markdown()
 	fmt.Fprint(out, "\n", text)
 	if o.out != "" {
-		return harness.WriteSection(o.out, text)
+		return harness.WriteReport(o.out, text)
 	}
 	return nil
 }

@@ -88,13 +88,13 @@ func (km *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, er
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fsm.Deal{}, fmt.Errorf("deal %d is not known here yet", number)
+			return fsm.Deal{}, fmt.Errorf("share set %d is not known here yet", number)
 		}
 	}
 }
 
 func dealReplacedError(number uint64, cl fsm.Cluster) error {
-	return fmt.Errorf("deal %d was replaced by deal %d", number, cl.Deal)
+	return fmt.Errorf("share set %d was replaced by share set %d", number, cl.Deal)
 }
 
 // authorizeRelease checks that this node is allowed to send its Shamir share to the given member.

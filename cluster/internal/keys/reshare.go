@@ -127,9 +127,9 @@ func (d *dealer) step(ctx context.Context) error {
 	}
 	if cl.PendingDeal != 0 { // an earlier leader left this reshare unfinished
 		if _, err := d.term.Propose(ctx, &fsm.DealAbort{Number: cl.PendingDeal}); err != nil {
-			return fmt.Errorf("abort deal %d: %w", cl.PendingDeal, err)
+			return fmt.Errorf("abort share set %d: %w", cl.PendingDeal, err)
 		}
-		d.log.Info("aborted a deal that had not committed", "deal", cl.PendingDeal)
+		d.log.Info("aborted a share set that had not committed", "share_set", cl.PendingDeal)
 		return nil
 	}
 	if cl.Deal != 0 && cl.RetiredBelow < cl.Deal {
@@ -137,7 +137,7 @@ func (d *dealer) step(ctx context.Context) error {
 			d.lastLogged = ""
 		} else if err.Error() != d.lastLogged { // log each error only once
 			d.lastLogged = err.Error()
-			d.log.Info("older shares stay for now", "deal", cl.Deal, "error", err)
+			d.log.Info("older shares stay for now", "share_set", cl.Deal, "error", err)
 		}
 	}
 	members, voters := d.store.Members(), d.replica.Voters()
@@ -168,7 +168,7 @@ func (d *dealer) step(ctx context.Context) error {
 		if len(lacks) == 0 {
 			return nil
 		}
-		d.log.Warn("members lack a share of the current deal; resharing", "deal", cl.Deal, "members", lacks)
+		d.log.Warn("members lack a share of the current share set; resharing", "share_set", cl.Deal, "members", lacks)
 	}
 	return d.recordOutcome(d.reshare(ctx, cl, plan))
 }
@@ -258,23 +258,23 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	}
 	result, err := d.term.Propose(ctx, &fsm.DealPropose{Deal: proposal})
 	if err != nil {
-		return fmt.Errorf("propose a deal: %w", err)
+		return fmt.Errorf("propose a share set: %w", err)
 	}
 	number := result.Index
 	provers, why := d.distributeShares(ctx, cl, number, deal, ids, list)
 	if need := ProofsNeeded(len(ids), plan.threshold); len(provers) < need {
 		_, abort := d.term.Propose(ctx, &fsm.DealAbort{Number: number})
-		return fmt.Errorf("deal %d: %d of %d shares proven, %d needed: %w", number, len(provers), len(ids), need,
+		return fmt.Errorf("share set %d: %d of %d shares proven, %d needed: %w", number, len(provers), len(ids), need,
 			errors.Join(why, abort))
 	}
 	if renewal != nil {
 		if err := d.commitRoot(ctx, cl, renewal, number, provers); err != nil {
-			return fmt.Errorf("rotate the root key with deal %d: %w", number, err)
+			return fmt.Errorf("rotate the root key with share set %d: %w", number, err)
 		}
 	} else if _, err := d.term.Propose(ctx, &fsm.DealCommit{Number: number, Provers: provers}); err != nil {
-		return fmt.Errorf("commit deal %d: %w", number, err)
+		return fmt.Errorf("commit share set %d: %w", number, err)
 	}
-	d.log.Info("dealt node shares", "deal", number, "members", ids, "threshold", plan.threshold, "provers", provers)
+	d.log.Info("distributed node shares", "share_set", number, "members", ids, "threshold", plan.threshold, "provers", provers)
 	return nil
 }
 
@@ -372,7 +372,7 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {
-		return fmt.Errorf("deal %d is not in the state", cl.Deal)
+		return fmt.Errorf("share set %d is not in the state", cl.Deal)
 	}
 	for _, id := range deal.Provers {
 		if _, member := d.store.Member(id); !member || id == d.cfg.ID {

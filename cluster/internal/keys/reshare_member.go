@@ -110,7 +110,7 @@ func decodeSharePayload(b []byte) (share shares.Share, known []knownMember, err 
 	}
 	size := 2 + int(binary.BigEndian.Uint16(b))
 	if err := json.Unmarshal(b[size:], &known); err != nil {
-		return share, nil, fmt.Errorf("decode the members of a deal: %w", err)
+		return share, nil, fmt.Errorf("decode the members of a share set: %w", err)
 	}
 	return share, known, share.UnmarshalBinary(b[2:size])
 }
@@ -136,10 +136,10 @@ func (km *Manager) RetireShares() {
 			continue
 		}
 		if err := km.Shares.destroy(km.replica.Ctx, number); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			km.log.Warn("an old share was not destroyed; the next change tries again", "deal", number, "error", err)
+			km.log.Warn("an old share was not destroyed; the next change tries again", "share_set", number, "error", err)
 			continue
 		}
-		km.log.Info("destroyed an old share", "deal", number)
+		km.log.Info("destroyed an old share", "share_set", number)
 	}
 	km.sweepShares(cl)
 }
@@ -158,18 +158,18 @@ func (km *Manager) sweepShares(cl fsm.Cluster) {
 	for _, stored := range km.store.Deals() {
 		deal, err := parseDeal(stored)
 		if err != nil {
-			km.log.Warn("a deal of the state cannot be read; no HSM keys are destroyed", "error", err)
+			km.log.Warn("a share set of the state cannot be read; no HSM keys are destroyed", "error", err)
 			return
 		}
 		keep = append(keep, deal.ID)
 	}
 	destroyed, err := km.Shares.sweep(km.replica.Ctx, keep)
 	if err != nil {
-		km.log.Warn("HSM keys of abandoned deals stay; the next change tries again", "error", err)
+		km.log.Warn("HSM keys of abandoned share sets stay; the next change tries again", "error", err)
 		return
 	}
 	km.Shares.swept = cl.Deal
 	if len(destroyed) > 0 {
-		km.log.Info("destroyed HSM keys of abandoned deals", "keys", destroyed)
+		km.log.Info("destroyed HSM keys of abandoned share sets", "keys", destroyed)
 	}
 }

@@ -52,7 +52,7 @@ const probeTTL = 20 * time.Second // how long a shareProbe is cached, to save HS
 
 const shareFileFormat = 1
 
-var errShareFile = errors.New("this node's share file is damaged; the next deal replaces it")
+var errShareFile = errors.New("this node's share file is damaged; the next share set replaces it")
 
 // openShareFiles opens the share directory and removes temporary files. It does not destroy HSM
 // keys that lack a share file, because the directory may be empty only because its disk is not
@@ -102,7 +102,7 @@ func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed
 	for _, h := range handles {
 		if strings.HasPrefix(string(h), "share-") && !used[h] {
 			if err := f.seal.DestroyKey(ctx, h); err != nil {
-				return destroyed, fmt.Errorf("destroy HSM key %s of an abandoned deal: %w", h, err)
+				return destroyed, fmt.Errorf("destroy HSM key %s of an abandoned share set: %w", h, err)
 			}
 			destroyed = append(destroyed, h)
 		}
@@ -164,7 +164,7 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 		return deal, nil, err
 	}
 	if len(b) < 9 || b[0] != shareFileFormat {
-		return deal, nil, fmt.Errorf("deal %d: %w", number, errShareFile)
+		return deal, nil, fmt.Errorf("share set %d: %w", number, errShareFile)
 	}
 	copy(deal[:], b[1:9])
 	return deal, b[9:], nil
@@ -184,11 +184,11 @@ func (f *ShareFiles) Put(
 	defer clear(plain)
 	handle := seal.ShareHandle(share.Deal)
 	if err := seal.EnsureKey(ctx, f.seal, handle); err != nil {
-		return shares.Share{}, fmt.Errorf("HSM key for deal %d: %w", number, err)
+		return shares.Share{}, fmt.Errorf("HSM key for share set %d: %w", number, err)
 	}
 	wrapped, err := f.seal.Wrap(ctx, handle, plain, shares.StorageAAD(share.Cluster, share.Deal, f.node))
 	if err != nil {
-		return shares.Share{}, fmt.Errorf("wrap the share of deal %d: %w", number, err)
+		return shares.Share{}, fmt.Errorf("wrap the share of share set %d: %w", number, err)
 	}
 	data := append([]byte{shareFileFormat}, share.Deal[:]...)
 	if err := durable.WriteFile(f.file(number), append(data, wrapped...)); err != nil {
@@ -213,21 +213,21 @@ func (f *ShareFiles) get(ctx context.Context, number uint64, deal shares.Deal) (
 	}
 	if id != deal.ID {
 		return shares.Share{},
-			fmt.Errorf("the share file of deal %d belongs to another set of shares (%s instead of %s): %w", number,
+			fmt.Errorf("the share file of share set %d belongs to another set of shares (%s instead of %s): %w", number,
 				hex.EncodeToString(id[:]), deal.ID, errShareFile)
 	}
 	plain, err := f.seal.Unwrap(ctx, seal.ShareHandle(id), wrapped, shares.StorageAAD(deal.Cluster, id, f.node))
 	if err != nil {
-		return shares.Share{}, fmt.Errorf("unwrap the share of deal %d: %w", number, err)
+		return shares.Share{}, fmt.Errorf("unwrap the share of share set %d: %w", number, err)
 	}
 	defer clear(plain)
 	var share shares.Share
 	if err := share.UnmarshalBinary(plain); err != nil {
-		return shares.Share{}, fmt.Errorf("deal %d: %w", number, err)
+		return shares.Share{}, fmt.Errorf("share set %d: %w", number, err)
 	}
 	if err := deal.Check(share); err != nil {
 		share.Wipe()
-		return shares.Share{}, fmt.Errorf("deal %d: %w", number, err)
+		return shares.Share{}, fmt.Errorf("share set %d: %w", number, err)
 	}
 	return share, nil
 }
@@ -242,13 +242,13 @@ func (f *ShareFiles) destroy(ctx context.Context, number uint64) error {
 		return nil
 	case err == nil:
 		if err := f.seal.DestroyKey(ctx, seal.ShareHandle(deal)); err != nil {
-			return fmt.Errorf("destroy the HSM key of deal %d: %w", number, err)
+			return fmt.Errorf("destroy the HSM key of share set %d: %w", number, err)
 		}
 	case !errors.Is(err, errShareFile):
 		return err
 	}
 	if err := os.Remove(f.file(number)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove the share file of deal %d: %w", number, err)
+		return fmt.Errorf("remove the share file of share set %d: %w", number, err)
 	}
 	return nil
 }

@@ -124,7 +124,7 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 	}
 	stored, ok := km.store.Deal(cl.Deal)
 	if !ok {
-		return fmt.Errorf("deal %d is not in the state", cl.Deal)
+		return fmt.Errorf("share set %d is not in the state", cl.Deal)
 	}
 	deal, err := parseDeal(stored)
 	if err != nil {
@@ -135,7 +135,7 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 	if own, err := km.Shares.get(ctx, stored.Number, deal); err == nil {
 		have = append(have, own)
 	} else {
-		km.log.Info("this node has no share of its own", "deal", stored.Number, "error", err)
+		km.log.Info("this node has no share of its own", "share_set", stored.Number, "error", err)
 	}
 	asked, err := km.collectShares(ctx, stored, deal, int(deal.Threshold)-len(have))
 	have = append(have, asked...)
@@ -160,7 +160,7 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 // commitments that each share is checked against.
 func parseDeal(stored fsm.Deal) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(stored.Body); err != nil {
-		return deal, fmt.Errorf("deal %d: %w", stored.Number, err)
+		return deal, fmt.Errorf("share set %d: %w", stored.Number, err)
 	}
 	return deal, nil
 }

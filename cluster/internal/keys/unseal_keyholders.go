@@ -60,7 +60,7 @@ func (km *Manager) Progress() UnsealProgress {
 // holder shares.
 func KeyHolderDeal(cl fsm.Cluster) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(cl.KeyHolderDeal); err != nil {
-		return deal, fmt.Errorf("decode the key holders' deal: %w", err)
+		return deal, fmt.Errorf("decode the key holders' share set: %w", err)
 	}
 	return deal, nil
 }

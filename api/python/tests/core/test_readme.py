@@ -1,4 +1,4 @@
-"""The README's examples, as they stand there."""
+"""The examples of the README, the Python guide and the API reference."""
 
 import os
 import re
@@ -44,8 +44,11 @@ def test_first_ten_lines_in_a_fresh_environment(tmp_path):
 
 
 def test_python_examples():
+    docs = PACKAGE.parents[1] / "docs"
+    pages = [(docs / page).read_text(encoding="utf-8") for page in ("guides/python.md", "reference/python-api.md")]
     exported = []
     with hizo.testing.Fake({"ml/db": {"password": "one"}, "ml/llm": {"key": "k"}}):
-        for example in re.findall(r"(?s)```python\n(.*?)```", README):
-            exec(example, {"hizo": hizo, "export": lambda password: exported.append(password)})
+        for example in re.findall(r"(?s)```python\n(.*?)```", "".join([README, *pages])):
+            if not re.search(r"import hizo\.(?!testing)", example):  # the adapters need servers: see test_pools.py
+                exec(example, {"hizo": hizo, "export": lambda password: exported.append(password)})
     assert exported == ["one"]

@@ -2,11 +2,8 @@ package harness
 
 import (
 	"debug/buildinfo"
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 )
 
 // CommitOf returns the commit that a program was built from, or the program's file name if it does
@@ -22,18 +19,10 @@ func CommitOf(program string) string {
 	return filepath.Base(program)
 }
 
-// WriteSection writes a section into a Markdown file. The section must start with a second-level
-// heading. An existing section with that heading is replaced. Otherwise the section is appended.
-func WriteSection(path, section string) error {
-	page, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+// WriteReport writes a report to a file, replacing an earlier one. It creates missing directories.
+func WriteReport(path, report string) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	heading, _, _ := strings.Cut(section, "\n")
-	before, rest, _ := strings.Cut("\n"+string(page), "\n"+heading+"\n")
-	text := before + "\n" + section
-	if _, after, found := strings.Cut(rest, "\n## "); found {
-		text += "\n## " + after
-	}
-	return os.WriteFile(path, []byte(strings.TrimLeft(text, "\n")), 0o644)
+	return os.WriteFile(path, []byte(report), 0o644)
 }

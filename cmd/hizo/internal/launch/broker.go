@@ -12,7 +12,7 @@ import (
 
 // BrokerFlags are the flags of commands that run the credential proxy for jobs.
 type BrokerFlags struct {
-	Untrusted bool          `help:"Refuse to start if a job could read what hizo logs in with, or the memory of hizo."`
+	Untrusted bool          `help:"Do not start if a job could read what hizo logs in with, or the memory of hizo."`
 	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 

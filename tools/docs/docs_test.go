@@ -1,0 +1,204 @@
+// Package docs_test checks the documentation: its size, its links, its navigation and its wording.
+package docs_test
+
+import (
+	"go/scanner"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var root = os.DirFS("../..")
+
+// read returns the text of all source files whose path matches the pattern, by path.
+func read(t *testing.T, pattern string) map[string]string {
+	t.Helper()
+	files, match := map[string]string{}, regexp.MustCompile(pattern)
+	err := fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && name != "." && (d.Name()[0] == '.' ||
+			slices.Contains([]string{"bin", "build", "hizo-dev", "node_modules", "testdata"}, d.Name())):
+			return fs.SkipDir
+		case !d.IsDir() && match.MatchString(name):
+			text, err := fs.ReadFile(root, name)
+			files[name] = string(text)
+			return err
+		}
+		return nil
+	})
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no files match %s: %v", pattern, err)
+	}
+	return files
+}
+
+var (
+	fence    = regexp.MustCompile("(?ms)^ *```.*?^ *```")
+	comment  = regexp.MustCompile(`(?s)<!--.*?-->`)
+	codeSpan = regexp.MustCompile("`[^`\n]*`")
+	link     = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	heading  = regexp.MustCompile(`(?m)^#+ (.*)$`)
+)
+
+// prose returns a page without its code blocks and comments.
+func prose(page string) string { return comment.ReplaceAllString(fence.ReplaceAllString(page, ""), "") }
+
+func TestWordBudgets(t *testing.T) {
+	total := 0
+	for name, page := range read(t, `\.md$`) {
+		words := len(strings.Fields(page))
+		total += words
+		for prefix, most := range map[string]int{"docs/guides/": 1200, "docs/concepts/threat-model.md": 4000} {
+			if strings.HasPrefix(name, prefix) && words > most {
+				t.Errorf("%s has %d words, want at most %d", name, words, most)
+			}
+		}
+	}
+	if total > 85_000 {
+		t.Errorf("all Markdown has %d words, want at most 85,000", total)
+	}
+}
+
+func TestEveryPageIsInTheNavigationAndTheIndex(t *testing.T) {
+	config, pages := read(t, `^zensical\.toml$`)["zensical.toml"], read(t, `^docs/.*\.md$`)
+	for name := range pages {
+		name = strings.TrimPrefix(name, "docs/")
+		if !strings.Contains(config, `"`+name+`"`) {
+			t.Errorf("%s is not in zensical.toml", name)
+		}
+		if name != "index.md" && !strings.Contains(pages["docs/index.md"], "]("+name+")") {
+			t.Errorf("%s is not in docs/index.md", name)
+		}
+	}
+}
+
+var notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
+
+// hasAnchor reports whether a page has a heading with this anchor, as forges derive it.
+func hasAnchor(page, anchor string) bool {
+	return slices.ContainsFunc(heading.FindAllStringSubmatch(prose(page), -1), func(h []string) bool {
+		return strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
+	})
+}
+
+func TestLinks(t *testing.T) {
+	pages := read(t, `\.md$`)
+	for name, page := range pages {
+		for _, m := range link.FindAllStringSubmatch(codeSpan.ReplaceAllString(prose(page), "x"), -1) {
+			if strings.Contains(m[1], ":") { // another site
+				continue
+			}
+			file, anchor, _ := strings.Cut(m[1], "#")
+			target := name
+			if file != "" {
+				target = path.Join(path.Dir(name), file)
+			}
+			if _, err := fs.Stat(root, target); err != nil || anchor != "" && !hasAnchor(pages[target], anchor) {
+				t.Errorf("%s: broken link %s", name, m[1])
+			}
+		}
+	}
+}
+
+// Messages, comments and scripts name pages too.
+func TestNamedPagesExist(t *testing.T) {
+	named := regexp.MustCompile(`\bdocs/[a-z/-]+\.md\b`)
+	for name, text := range read(t, `\.(go|py|sh|mk|md|proto|html|yaml|service|conf)$|^Makefile$`) {
+		for _, page := range named.FindAllString(link.ReplaceAllString(text, ""), -1) {
+			if _, err := fs.Stat(root, page); err != nil {
+				t.Errorf("%s names %s, which does not exist", name, page)
+			}
+		}
+	}
+}
+
+func TestSearchTermsAreProminent(t *testing.T) {
+	var prominent strings.Builder // headings and first paragraphs
+	for _, page := range read(t, `^docs/.*\.md$`) {
+		page = prose(page)
+		prominent.WriteString(strings.Join(heading.FindAllString(page, -1), "\n") + "\n")
+		if paragraphs := regexp.MustCompile(`\n\s*\n`).Split(page, 3); len(paragraphs) > 1 {
+			prominent.WriteString(paragraphs[1] + "\n")
+		}
+	}
+	for _, term := range []string{
+		"DoS", "dynamic secrets", "RBAC", "access control", "auto-unseal", "break-glass", "MFA", "HA",
+		"high availability", "disaster recovery", "tamper-evident", "key rotation", "grace period", "CPU", "throughput",
+		"quick start", "troubleshooting", "rate limit", "quorum", "Shamir", "SIEM",
+	} {
+		if !regexp.MustCompile(`(?i)\b` + term + `s?\b`).MatchString(prominent.String()) {
+			t.Errorf("%q is in no heading or first paragraph", term)
+		}
+	}
+}
+
+// standardTerms maps words that readers would not search for to the terms of the field.
+var standardTerms = map[string]string{
+	`strangers?`: "unauthenticated client", `crowds?`: "flood", `doors?`: "login page", `makers?`: "vendor, creator",
+	`on record`: "audited", `for good`: "permanently", `may not`: "is not allowed to", `the lead`: "leadership",
+	`landscapes?`: "topology", `web page`: "web UI", `sealed values?`: "encrypted variable", `end date`: "expiry",
+	`somebody|whoever`: "a user, anyone who", `refus(e|es|ed|ing|al|als)`: "deny, reject", `processors?`: "CPU",
+	`answer(s|ed)?`: "response, respond", `rights`: "permissions", `dealt?|deals|dealer`: "reshare",
+	`(older|earlier) releases?`: "nothing: docs describe the present",
+}
+
+// foreignPhrases are the words of other systems, which pages and messages may quote.
+var foreignPhrases = regexp.MustCompile(`(?i)connection refused|\]\([^)]*\)`)
+
+// userTexts returns what users read, by file: the pages, the web UI, and the string literals with
+// several words in both programs and the Python package.
+func userTexts(t *testing.T) map[string]string {
+	texts := read(t, `\.md$|^api/web/templates/`)
+	delete(texts, "deploy/demo/data/LICENSE.md")
+	for name, text := range texts {
+		texts[name] = regexp.MustCompile(`(?s)\{\{.*?\}\}|<[^>]*>`).ReplaceAllString(
+			codeSpan.ReplaceAllString(prose(text), ""), " ")
+	}
+	for name, source := range read(t, `^api/python/src/.*\.py$`) {
+		texts[name] = strings.Join(regexp.MustCompile(`"[^"\n]* [^"\n]*"`).FindAllString(source, -1), "\n")
+	}
+	testCode := regexp.MustCompile(`_test\.go$|\.pb\.go$|test/[^/]*$`)
+	for name, source := range read(t, `^(api|cluster|cmd|crypto|fsm|transport)/.*\.go$`) {
+		if testCode.MatchString(name) {
+			continue
+		}
+		var s scanner.Scanner
+		s.Init(token.NewFileSet().AddFile(name, -1, len(source)), []byte(source), nil, 0)
+		for _, kind, text := s.Scan(); kind != token.EOF; _, kind, text = s.Scan() {
+			if kind == token.STRING && strings.Count(text, " ") > 1 {
+				texts[name] += text + "\n"
+			}
+		}
+	}
+	return texts
+}
+
+func TestStandardTerms(t *testing.T) {
+	texts := userTexts(t)
+	for word, instead := range standardTerms {
+		pattern := regexp.MustCompile(`(?i)\b(` + word + `)\b`)
+		for name, text := range texts {
+			for _, found := range pattern.FindAllString(foreignPhrases.ReplaceAllString(text, ""), -1) {
+				t.Errorf("%s: instead of %q, write: %s", name, found, instead)
+			}
+		}
+	}
+}
+
+func TestNoDevelopmentNotesInUserPages(t *testing.T) {
+	note := regexp.MustCompile(`\bTest[A-Z][a-z]+[A-Z]\w+|\b[0-9a-f]{7}\b`) // a test's name or a commit
+	for name, page := range read(t, `^(README|CHANGELOG|docs/(start|guides|operate|concepts|reference)/.*)\.md$`) {
+		for _, found := range note.FindAllString(link.ReplaceAllString(prose(page), ""), -1) {
+			if strings.Trim(found, "0123456789") != "" && found != "ed25519" {
+				t.Errorf("%s mentions %s", name, found)
+			}
+		}
+	}
+}
