@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// misfit describes where a value violates a JSON schema, or returns "". It supports only the
-// keywords that the OpenAPI document uses.
+// misfit describes where a value violates the types, properties or enumerations of a JSON schema,
+// or returns "".
 func misfit(doc, schema, value any) string {
 	if ref, ok := dig(schema, "$ref").(string); ok {
 		schema = dig(doc, strings.Split(ref, "/")[1:]...)
@@ -18,6 +18,9 @@ func misfit(doc, schema, value any) string {
 	switch v := value.(type) {
 	case string:
 		kind = "string"
+		if enum, ok := dig(schema, "enum").([]any); ok && !slices.Contains(enum, value) {
+			return fmt.Sprintf("must not be %q", v)
+		}
 	case bool:
 		kind = "boolean"
 	case float64:

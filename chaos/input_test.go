@@ -174,7 +174,7 @@ func (l *testbed) valueTooLarge() {
 func (l *testbed) casConflict() {
 	l.must("one", "secret", "put", "ml/cas", "f=-", "--cas", "0")
 	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1",
-		"decide again")
+		"not the expected one")
 	l.must("two", "secret", "put", "ml/cas", "f=-", "--cas", "1")
 	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "1"), 2, "current version is 2")
 	l.rejected(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "7"), 2, "current version is 2")

@@ -74,7 +74,7 @@ func TestRestore_Slow(t *testing.T) {
 		login, err = l.Auth().Login(l.ctx(), &hizov1.LoginRequest{User: "admin", Password: []byte(password)})
 		return err
 	})
-	l.rejected(l.hizo("", "whoami"), 2, "not logged in, or the login has ended")
+	l.rejected(l.hizo("", "whoami"), 2, "not logged in, or the token has expired or was revoked")
 	write(t, l.path("admin.token"), login.Token, 0o600)
 	l.awaitStatus("cluster.no-fault-tolerance", "rotation.paused:ml/key")
 	l.must("", "rotation", "resume", "ml/key")

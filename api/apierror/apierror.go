@@ -69,7 +69,7 @@ type reason struct {
 // reasons defines the gRPC code and default message of every error that a service returns.
 var reasons = map[string]reason{
 	hizov1.ReasonNotLeader: {
-		code: codes.Unavailable, next: "this node does not lead the cluster: send the request to the leader",
+		code: codes.Unavailable, next: "this node is not the leader: send the request to the leader",
 	},
 	hizov1.ReasonSealed: {
 		code: codes.Unavailable, next: "this node is sealed: key holders unseal it with `hizo cluster unseal`",
@@ -82,22 +82,22 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonAlreadyInitialized: {
 		code:  codes.FailedPrecondition,
-		next:  "the cluster is initialized already: log in, or join this node with a join token",
+		next:  "the cluster is already initialized: log in, or join this node with a join token",
 		codes: []fsm.Code{fsm.CodeInitialized}, errs: []error{cluster.ErrAlreadyInitialized},
 	},
 	hizov1.ReasonUnknownOutcome: {
-		code: codes.Unknown, next: "it is not known whether the request took effect: retry with the same request id",
+		code: codes.Unknown, next: "it is not known whether the request took effect: retry with the same request ID",
 	},
 	hizov1.ReasonSuperseded: {
 		code: codes.Unavailable, next: "the request kept conflicting with concurrent changes: retry",
 		codes: []fsm.Code{fsm.CodeSuperseded, fsm.CodeFenced}, errs: []error{keyring.ErrOtherRoot},
 	},
 	hizov1.ReasonUnauthenticated: {
-		code: codes.Unauthenticated, next: "not logged in, or the login has ended: log in again",
+		code: codes.Unauthenticated, next: "not logged in, or the token has expired or was revoked: log in again",
 		errs: []error{auth.ErrMalformedToken},
 	},
 	hizov1.ReasonPermissionDenied: {
-		code: codes.PermissionDenied, next: "permission denied: `hizo policy explain` says which policies decide",
+		code: codes.PermissionDenied, next: "permission denied: run `hizo policy explain` to see which policies apply",
 		codes: []fsm.Code{fsm.CodeDenied}, errs: []error{cluster.ErrNotAllowed},
 	},
 	hizov1.ReasonNotFound: {
@@ -105,7 +105,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeNotFound}, errs: []error{cluster.ErrUnknownMember},
 	},
 	hizov1.ReasonDeleted: {
-		code: codes.NotFound, next: "this version is deleted: `hizo secret undelete` brings it back",
+		code: codes.NotFound, next: "this version is deleted: restore it with `hizo secret undelete`",
 		codes: []fsm.Code{fsm.CodeDeleted},
 	},
 	hizov1.ReasonDestroyed: {
@@ -118,16 +118,16 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonConflict: {
 		code:  codes.FailedPrecondition,
-		next:  "the secret changed in between: read the current version and decide again",
+		next:  "the request conflicts with the current state: read the current version, then retry",
 		codes: []fsm.Code{fsm.CodeConflict, fsm.CodeRotating},
 	},
 	hizov1.ReasonRequestReused: {
-		code: codes.InvalidArgument, next: "the request id was used for another request: generate a new one",
+		code: codes.InvalidArgument, next: "the request ID was used for another request: generate a new one",
 		codes: []fsm.Code{fsm.CodeRequestReused},
 	},
 	hizov1.ReasonRequestExpired: {
 		code:  codes.Aborted,
-		next:  "the request id is older than the cluster remembers, so its outcome is unknown: check what has changed before you repeat the request with a new id; if it was made just now, correct the clock of the machine that made it",
+		next:  "the request ID is too old, so the outcome is unknown: check the current state before you retry with a new ID; if the ID is new, correct the client's clock",
 		codes: []fsm.Code{fsm.CodeRequestExpired},
 	},
 	hizov1.ReasonExpired: {
@@ -136,11 +136,11 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonPasskeyNeeded: {
 		code: codes.FailedPrecondition,
-		next: "this takes a passkey, which needs the script of the page: allow scripts, or use the command line",
+		next: "this action requires a passkey: enable JavaScript in the browser, or use the command line",
 	},
 	hizov1.ReasonUsed: {
 		code:  codes.FailedPrecondition,
-		next:  "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/guides/slurm.md)",
+		next:  "the one-time credential was used before: ask for a new one, and find out who used it; requeued jobs and job arrays must log in with a signed token instead (docs/guides/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {
@@ -153,7 +153,7 @@ var reasons = map[string]reason{
 		},
 	},
 	hizov1.ReasonTooLarge: {
-		code: codes.InvalidArgument, next: "the request is larger than a record of the log may be: send less",
+		code: codes.InvalidArgument, next: "the request exceeds the size limit of a log record: split it into smaller requests",
 		errs: []error{cluster.ErrTooLarge},
 	},
 	hizov1.ReasonRateLimited: {code: codes.ResourceExhausted, next: "too many requests: wait a moment, then retry"},
@@ -162,26 +162,26 @@ var reasons = map[string]reason{
 		errs: []error{cluster.ErrOverloaded, auth.ErrBusy},
 	},
 	hizov1.ReasonLimit: {
-		code: codes.ResourceExhausted, next: "the cluster holds as many of these as it may: delete some first",
+		code: codes.ResourceExhausted, next: "the limit for this kind of object is reached: delete some first",
 		passThrough: true,
 		codes:       []fsm.Code{fsm.CodeLimit}, errs: []error{policy.ErrTooMany},
 	},
 	hizov1.ReasonLastSecurityEngineer: {
-		code: codes.FailedPrecondition, next: "this is the last SecurityEngineer: make another one first",
+		code: codes.FailedPrecondition, next: "this is the last SecurityEngineer: grant the role to another user first",
 		codes: []fsm.Code{fsm.CodeLastSecurityEngineer},
 	},
 	hizov1.ReasonLevel: {
 		code: codes.FailedPrecondition,
-		next: "this needs a feature level that not every node's hizod knows: upgrade the nodes that `hizo cluster members` shows at a lower level", passThrough: true,
+		next: "the request needs a feature level that some nodes do not support: upgrade the nodes that `hizo cluster members` shows at a lower level", passThrough: true,
 		codes: []fsm.Code{fsm.CodeLevel},
 	},
 	hizov1.ReasonKeyExhausted: {
 		code:  codes.FailedPrecondition,
-		next:  "the vault's key has encrypted as many data keys as is safe: rotate it with `hizo vault rotate-key`",
+		next:  "the vault's key has reached its usage limit: rotate it with `hizo vault rotate-key`",
 		codes: []fsm.Code{fsm.CodeKeyExhausted},
 	},
 	hizov1.ReasonWrongShare: {
-		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered",
+		code: codes.InvalidArgument, next: "this is not a current key share: check the input, and use your newest share",
 		passThrough: true,
 		errs: []error{
 			shares.ErrText, shares.ErrFormat, shares.ErrOtherCluster, shares.ErrOtherSet, shares.ErrOtherDeal,
@@ -190,27 +190,27 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonClockSkew: {
 		code:  codes.Unavailable,
-		next:  "the leader's clock disagrees with the majority's: correct its clock, or retry once another node leads",
+		next:  "the leader's clock differs from that of the majority: correct its clock, or retry after a leader change",
 		codes: []fsm.Code{fsm.CodeClock}, errs: []error{cluster.ErrClockSkew},
 	},
 	hizov1.ReasonResponseLost: {
 		code: codes.Aborted,
-		next: "the first try of the request took effect, and its result is shown only once: repeat the request with a new request id",
+		next: "an earlier attempt took effect, but its one-time result was lost: repeat the request with a new request ID",
 	},
 	hizov1.ReasonBehind: {
-		code: codes.Unavailable, next: "this node is behind the others, or sees no leader: use another one",
+		code: codes.Unavailable, next: "this node is lagging or knows no leader: use another node",
 	},
 	hizov1.ReasonCanceled: {code: codes.Canceled, next: "the request was canceled before it took effect"},
 	hizov1.ReasonShutdown: {
-		code: codes.Unavailable, next: "this node is shutting down: use another one",
+		code: codes.Unavailable, next: "this node is shutting down: use another node",
 		errs: []error{cluster.ErrShutdown},
 	},
 	hizov1.ReasonTarget: {
 		code: codes.FailedPrecondition,
-		next: "a server outside the cluster did not do what was asked: see what it says, then try again",
+		next: "an operation on an external server failed: fix the cause, then retry",
 	},
 	hizov1.ReasonBackup: {
-		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", passThrough: true,
+		code: codes.FailedPrecondition, next: "the backup failed: fix the cause, then retry", passThrough: true,
 		errs: []error{cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned, scheduler.ErrBusy},
 	},
 	hizov1.ReasonLeadershipTransfer: {
@@ -223,7 +223,7 @@ var reasons = map[string]reason{
 		next: "the leader's disk is nearly full, and no other voter has room: an administrator can still log in and free space (docs/operate/outages.md)",
 		errs: []error{cluster.ErrDiskFull},
 	},
-	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: the node's log says more"},
+	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: see the node's log"},
 }
 
 func byCode(c fsm.Code) string {
@@ -313,7 +313,7 @@ func FromResult(r fsm.Result) error {
 		e.Message = "a rotation of this secret is in progress: wait until it has finished (`hizo rotation status`), or cancel it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` cancels it too"
 	}
 	if r.Code == fsm.CodeConflict {
-		e.Message = fmt.Sprintf("the current version is %d, not the one demanded: read it and decide again", r.Version)
+		e.Message = fmt.Sprintf("the current version is %d, not the expected one: read it, then retry", r.Version)
 		e.Info = map[string]string{hizov1.InfoCurrentVersion: strconv.FormatUint(uint64(r.Version), 10)}
 	}
 	return e

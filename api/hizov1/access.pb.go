@@ -26,8 +26,8 @@ const (
 
 type WhoCanRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Resource string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // VAULT/PATH or VAULT/PATH#FIELD
-	Action   string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`     // "reveal", "inject" or "connect"; empty means all three
+	Resource string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // Required. VAULT/PATH or VAULT/PATH#FIELD.
+	Action   string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`     // Empty or one of: reveal, inject, connect. Empty means all three.
 	// Name of the policy that draft_text would replace. If draft_text is empty, that policy is
 	// treated as deleted.
 	DraftName     string `protobuf:"bytes,3,opt,name=draft_name,json=draftName,proto3" json:"draft_name,omitempty"`
@@ -151,8 +151,8 @@ func (x *WhoCanResponse) GetOmitted() uint32 {
 type AccessPath struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // "reveal", "inject" or "connect"
-	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`     // "role", "pipeline" or "policy"
+	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // One of: reveal, inject, connect.
+	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`     // One of: role, pipeline, policy.
 	Name      string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`     // name of the role, pipeline or policy
 	// the pipeline variables that give access, in the format of SetVariablesRequest.unset
 	Variables []string `protobuf:"bytes,5,rep,name=variables,proto3" json:"variables,omitempty"`
@@ -167,6 +167,8 @@ type AccessPath struct {
 	//   - "added", "removed": the path would be added or removed, but the principal has another one.
 	//   - "conditions": depends_on would change, or includes the draft.
 	//   - Empty: no change.
+	//
+	// Empty or one of: gains, loses, added, removed, conditions.
 	Change        string `protobuf:"bytes,9,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -267,8 +269,8 @@ func (x *AccessPath) GetChange() string {
 
 type CheckPipelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                        // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                          // Required.
 	WithRuns      bool                   `protobuf:"varint,3,opt,name=with_runs,json=withRuns,proto3" json:"with_runs,omitempty"` // also read recent runs and denials from the audit log
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -429,8 +431,8 @@ func (x *CheckPipelineResponse) GetReady() bool {
 type CheckPipelineResponse_Variable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "secret", "lease", "connect" or "encrypted"; a variable with several references is listed
-	// once for each
+	// One of: secret, lease, connect, encrypted, id-token. A variable with several references is
+	// listed once for each.
 	Kind    string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Source  string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`    // the reference, such as hizo://ml/db#password; empty for an encrypted variable
 	Version uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // secret version
@@ -438,10 +440,11 @@ type CheckPipelineResponse_Variable struct {
 	//   - "gets": the run receives it.
 	//   - "denied": at least one user or workload that runs the pipeline is denied access.
 	//   - "depends": access depends on the time, address or login, or on the value that the job
-	//
-	// supplies.
+	//     supplies.
 	//   - "expires": it expires within 14 days.
 	//   - "rotating": its secret is being rotated.
+	//
+	// One of: gets, denied, depends, expires, rotating.
 	Verdict string `protobuf:"bytes,5,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	Why     string `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"` // human-readable explanation
 	// When the encrypted variable expires or, for a secret that is being rotated, the latest time

@@ -5,7 +5,11 @@
 // service.
 //
 // A method without an idempotency_level is a mutation. Its calls must carry a UUIDv7 in
-// "hizo-request-id". Retries reuse that id, so the change is applied once.
+// "hizo-request-id". Retries reuse that ID, so the change is applied once.
+//
+// Field comments are also the source of openapi.json. "Required." at the start marks a field that
+// every request must set. "One of: a, b." lists all values of a string, and "Empty or one of: a, b."
+// also allows the empty string. Requirements that depend on other fields are described in words.
 //
 // Errors carry a google.rpc.ErrorInfo with the domain "hizo", a stable reason such as NOT_LEADER,
 // SEALED, CONFLICT or UNKNOWN_OUTCOME, and metadata. The message is human-readable and says what to
@@ -36,8 +40,8 @@ const (
 
 type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`                                      // Required.
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // Set either this field or password_text.
 	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`       // token lifetime; 0 means 1 hour; at most 24 hours
 	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
@@ -103,12 +107,13 @@ func (x *LoginRequest) GetPasswordText() string {
 }
 
 type LoginWorkloadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	SecretId      string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
-	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
-	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	ReplaceToken  bool                   `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"` // if this secret_id and client_key already have a valid token, replace that token
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Workload string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`                 // Required.
+	SecretId string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"` // Required.
+	// Required. 32 random bytes, generated once per login and reused for its retries.
+	ClientKey     []byte `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
+	TtlSeconds    int64  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	ReplaceToken  bool   `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"` // if this secret_id and client_key already have a valid token, replace that token
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -223,11 +228,12 @@ func (x *LoginCertificateRequest) GetTtlSeconds() int64 {
 }
 
 type LoginTokenRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	Workload      string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`                    // needed only if the JWT allows logging in as several workloads
-	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
-	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Token    string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`       // Required.
+	Workload string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the JWT allows logging in as several workloads
+	// Required. 32 random bytes, generated once per login and reused for its retries.
+	ClientKey     []byte `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
+	TtlSeconds    int64  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -344,10 +350,10 @@ func (x *LoginSPIFFERequest) GetTtlSeconds() int64 {
 
 type EnrollRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	Password      []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
-	ClientKey     []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`                                      // Required.
+	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`                                      // Required.
+	Password      []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`                              // Set either this field or password_text.
+	ClientKey     []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`           // Required.
 	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -423,7 +429,7 @@ type LoginResponse struct {
 	Token       string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	Principal   string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
 	ExpiresUnix int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	Roles       []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	Roles       []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
 	// latest time to which the token can be renewed; set only by the login methods
 	MaxExpiresUnix int64 `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
 	// when the certificate or secret ID that was used to log in expires; 0 if unknown
@@ -673,13 +679,15 @@ func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
 }
 
 type WhoAmIResponse struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Principal      string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Roles          []string               `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
-	Method         string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
-	ExpiresUnix    int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	MaxExpiresUnix int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
-	ClusterId      string                 `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Roles     []string               `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
+	// How the caller logged in. One of: password, secret-id, certificate, enrollment, oidc, spiffe,
+	// sso, device, link, web.
+	Method         string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	ExpiresUnix    int64  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	MaxExpiresUnix int64  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
+	ClusterId      string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The next three fields are set only for logins through an identity provider. Policies see the
 	// claims in context.claims.
 	Issuer        string            `protobuf:"bytes,7,opt,name=issuer,proto3" json:"issuer,omitempty"`
@@ -792,7 +800,7 @@ func (x *WhoAmIResponse) GetIssuedUnix() int64 {
 
 type CreateVaultRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -993,8 +1001,8 @@ func (x *ListVaultsResponse) GetNext() string {
 
 type PutRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
 	Fields map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// additional fields as text, so that JSON clients need not base64-encode them
 	Text map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1112,8 +1120,8 @@ func (x *PutRequest) GetRetryKey() string {
 
 type UpdateRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
-	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path        string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path        string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
 	Set         map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Text        map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields to set, as text
 	Unset       []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                                                          // fields to remove; each must exist
@@ -1230,7 +1238,8 @@ func (x *UpdateRequest) GetRetryKey() string {
 
 type FieldsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Refs  []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"` // 1 to 8 secret versions; each requires the "versions" permission
+	// Required. 1 to 8 secret versions; each requires the "versions" permission.
+	Refs []*FieldsRequest_Ref `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
 	// if true, also compare the values; requires the "reveal" permission, because a match can confirm
 	// a guessed value
 	Compare       bool `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"`
@@ -1388,8 +1397,8 @@ func (x *PutResponse) GetCreatedUnix() int64 {
 
 type RevealRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
 	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty means all fields
 	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // the caller's justification; stored encrypted in the audit record
@@ -1566,7 +1575,7 @@ func (x *RevealResponse) GetMetadata() *SecretMetadata {
 type InjectRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Refs  []*InjectRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"` // values are returned in this order
-	// HPKE public key (MLKEM768X25519) that the caller generated for this run of the job
+	// Required. HPKE public key (MLKEM768X25519) that the caller generated for this run of the job.
 	ExecutionKey []byte `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"`
 	Execution    string `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"` // free text that names the run; stored encrypted in the audit record
 	// ciphertexts to decrypt; the caller's pipeline must declare these variables
@@ -1813,7 +1822,7 @@ type StartRequest struct {
 	//	*StartRequest_Certificate
 	//	*StartRequest_Spiffe
 	Login  isStartRequest_Login `protobuf_oneof:"login"`
-	Inject *InjectRequest       `protobuf:"bytes,5,opt,name=inject,proto3" json:"inject,omitempty"`
+	Inject *InjectRequest       `protobuf:"bytes,5,opt,name=inject,proto3" json:"inject,omitempty"` // Required.
 	// By default, a token is issued only if the job must make further calls, which is when its
 	// pipeline uses leases or upstream servers.
 	IssueToken            bool `protobuf:"varint,6,opt,name=issue_token,json=issueToken,proto3" json:"issue_token,omitempty"`                                        // always issue a token
@@ -2102,7 +2111,7 @@ func (x *ListInjectableResponse) GetNext() string {
 
 type ListSecretsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	Prefix        string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	After         string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`   // continue after this path
 	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // maximum number of results; 0 means 1000, which is also the upper limit
@@ -2230,8 +2239,8 @@ func (x *ListSecretsResponse) GetMore() bool {
 
 type VersionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                    // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                                      // Required.
 	WithMetadata  bool                   `protobuf:"varint,3,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"` // also return a path that has metadata but no versions
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2350,8 +2359,8 @@ func (x *VersionsResponse) GetMetadata() *SecretMetadata {
 
 type ChangeVersionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
 	// empty means the current version, except that Destroy requires explicit versions
 	Versions []uint32 `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
 	// skip missing or destroyed versions; fail with NOT_FOUND only if all are skipped
@@ -2420,8 +2429,8 @@ func (x *ChangeVersionsRequest) GetLenient() bool {
 
 type PurgeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2569,8 +2578,8 @@ func (x *SecretMetadata) GetUpdatedUnix() int64 {
 
 type PutMetadataRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                                                             // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                                                                               // Required.
 	Custom        map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; must not contain secret values
 	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
 	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // if true, remove all existing entries that are not in `custom`
@@ -2741,7 +2750,7 @@ func (x *ChangeVersionsResponse) GetVersions() []uint32 {
 
 type GetIdentityRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2877,7 +2886,7 @@ func (x *GetIdentityResponse) GetMore() bool {
 
 type StopIdentityRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required.
 	// up to 100 secrets to rotate, as VAULT/PATH; those with no rotation configured are skipped
 	Rotate        []string `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"`
 	Reason        string   `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -2938,7 +2947,7 @@ func (x *StopIdentityRequest) GetReason() string {
 
 type ListGrantsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // user/NAME or workload/NAME; a bare NAME is a user
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required. user/NAME or workload/NAME; a bare NAME is a user.
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3128,8 +3137,8 @@ func (x *ListGrantsResponse) GetNext() string {
 
 type RevokeGrantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // the creator of the grant
-	Grant         string                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`   // Required. The creator of the grant.
+	Grant         string                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3216,7 +3225,7 @@ func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
 
 type CreateUserRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                      // Required.
 	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // if empty, the user cannot log in with a password
 	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
 	unknownFields protoimpl.UnknownFields
@@ -3276,7 +3285,7 @@ func (x *CreateUserRequest) GetPasswordText() string {
 
 type SetPasswordRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                      // Required.
 	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // if empty, password login is disabled
 	Current       []byte                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`                                // the current password; required when users change their own
 	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // the password as text, so that JSON clients need not base64-encode it
@@ -3355,7 +3364,7 @@ type Identity struct {
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Disabled      bool                   `protobuf:"varint,2,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3517,7 +3526,7 @@ func (x *ListIdentitiesResponse) GetNext() string {
 
 type DisableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`      // Required.
 	Enable        bool                   `protobuf:"varint,2,opt,name=enable,proto3" json:"enable,omitempty"` // if true, re-enable the user or workload instead of disabling it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3569,8 +3578,8 @@ func (x *DisableRequest) GetEnable() bool {
 
 type RoleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // SecurityEngineer, Auditor, Operator, PipelineOwner
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // "alice" or "user/alice"
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // Required. One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Required. "alice" or "user/alice".
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3621,7 +3630,7 @@ func (x *RoleRequest) GetName() string {
 
 type RoleResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Roles         []string               `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
+	Roles         []string               `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3762,7 +3771,7 @@ func (x *ListRolesResponse) GetNext() string {
 
 type CreateWorkloadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3806,7 +3815,7 @@ func (x *CreateWorkloadRequest) GetName() string {
 
 type CreateSecretIDRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`                        // Required.
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 1 hour
 	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // number of logins allowed; 0 means 1
 	unknownFields protoimpl.UnknownFields
@@ -3918,8 +3927,8 @@ func (x *CreateSecretIDResponse) GetExpiresUnix() int64 {
 
 type IssueCertificateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`                      // "user/alice" or "workload/train"
-	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`                                  // PKCS#10 certificate request in DER, for a P-256 key
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`                      // Required. "user/alice" or "workload/train".
+	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`                                  // Required. PKCS#10 certificate request in DER, for a P-256 key.
 	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 24 hours
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4030,7 +4039,7 @@ func (x *IssueCertificateResponse) GetExpiresUnix() int64 {
 
 type RevokeTokensRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4110,8 +4119,8 @@ func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
 
 type PutPolicyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // policy text in the Cedar language
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // Required. Policy text in the Cedar language.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4335,7 +4344,7 @@ func (x *ListPoliciesResponse) GetNext() string {
 
 type GetPolicyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4379,7 +4388,7 @@ func (x *GetPolicyRequest) GetName() string {
 
 type DeletePolicyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4459,8 +4468,27 @@ func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
 
 type ExplainRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // such as "user/alice"
-	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`       // such as "reveal"
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required. Such as "user/alice".
+	// Required. One of: reveal, inject, put, list, versions, delete, undelete, destroy, open, lease,
+	// watch, consume, consumer.list, connect, lease.role.put, lease.role.list, lease.role.delete,
+	// lease.list, lease.revoke, lease.failed.list, lease.failed.retry, lease.failed.clear,
+	// vault.rotate-key, keys.rotate, keys.schedule, keys.list, keys.confirm, keys.holders,
+	// rotation.set, rotation.use, rotation.list, rotation.show, rotation.run, rotation.pause,
+	// rotation.delete, issuer.put, issuer.list, issuer.get, issuer.delete, binding.put, binding.list,
+	// binding.get, binding.delete, binding.test, status, search, vault.create, vault.list,
+	// user.create, user.list, user.disable, password.set, role.grant, role.revoke, role.list,
+	// workload.create, workload.list, workload.secret-id, certificate.issue, token.revoke,
+	// token.renew, whoami, link.create, passkey.enroll, passkey.list, passkey.revoke, policy.put,
+	// policy.list, policy.get, policy.delete, policy.explain, audit.read, audit.export, audit.prove,
+	// audit.verify, cluster.status, cluster.members, cluster.join-token, cluster.attest,
+	// cluster.approve, cluster.remove, cluster.quarantine, cluster.lift, cluster.seal,
+	// cluster.promote, cluster.demote, cluster.transfer-leader, cluster.correct-time,
+	// cluster.configure, upstream.put, upstream.check, upstream.list, upstream.delete, backup.create,
+	// backup.list, id-token.publish, sink.try, sink.put, sink.delete, retention.set, sink.confirm,
+	// sink.cancel, sink.list, sink.resend, pipeline.create, pipeline.list, pipeline.show,
+	// pipeline.grant, pipeline.set, pipeline.delete, pipeline.key, pipeline.rotate-key,
+	// pipeline.revoke-encrypted, pipeline.reencrypt, audit.releases.
+	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// a vault ("ml"), secret ("ml/db"), field ("ml/db#password") or hizo:// reference; empty for the
 	// cluster itself
 	Resource      string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
@@ -4700,11 +4728,14 @@ type AuditRecord struct {
 	Action     string                 `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
 	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	Version    uint32                 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
-	Decision   string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"` // allowed, denied, failed
+	Decision   string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"` // One of: allowed, denied, failed.
 	Policies   []string               `protobuf:"bytes,8,rep,name=policies,proto3" json:"policies,omitempty"`
-	Outcome    string                 `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
-	Count      uint32                 `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
+	// One of: ok, superseded, request-reused, request-expired, not-found, exists, conflict, deleted,
+	// destroyed, expired, used, invalid, last-security-engineer, key-exhausted, sealed, fenced,
+	// clock, denied, initialized, limit, rotating, level.
+	Outcome string `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Detail  string `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
+	Count   uint32 `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
 	// The next four fields come from the encrypted part of the record, which only Auditors can read.
 	ClientAddress string            `protobuf:"bytes,12,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string            `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -4925,7 +4956,7 @@ type SearchRequest struct {
 	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // an exact resource name, or a prefix that ends in "/"
 	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`     // one action, or a comma-separated list
-	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
+	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"` // Empty or one of: allowed, denied, failed.
 	SinceUnixMs int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	UntilUnixMs int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
 	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // maximum number of results; 0 means 1000, which is also the upper limit
@@ -5193,17 +5224,19 @@ func (x *AuditGap) GetFirstUnixMs() int64 {
 }
 
 type WhoRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // a secret, a lease role or a pipeline: VAULT/NAME
-	Field         string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // name of a field or encrypted variable; records that cover all fields also match
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0 means all versions
-	Principal     string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
-	How           []string               `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"` // filter on Release.how; empty means no filter
-	SinceUnixMs   int64                  `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs   int64                  `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // `limit`, `before` and `continuation` paginate as in SearchRequest
-	Before        uint64                 `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
-	Continuation  []byte                 `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Resource  string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // Required. A secret, a lease role or a pipeline: VAULT/NAME.
+	Field     string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // name of a field or encrypted variable; records that cover all fields also match
+	Version   uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0 means all versions
+	Principal string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	// Filter on Release.how; an empty list matches all. One of: reveal, compare, inject, open, lease,
+	// connect, upstream.check, lease.admin, rotation, backup.
+	How           []string `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"`
+	SinceUnixMs   int64    `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64    `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32   `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // `limit`, `before` and `continuation` paginate as in SearchRequest
+	Before        uint64   `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte   `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5383,13 +5416,15 @@ type Release struct {
 	Sequence   uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	TimeUnixMs int64                  `protobuf:"varint,2,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
 	Principal  string                 `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
-	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "connect", "upstream.check", "lease.admin", "rotation", "backup"
-	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
-	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // name of the field or variable; empty means all fields
-	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // secret version; 0 for a backup, which contains all versions
-	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or ID of the encrypted variable
-	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that the principal was running; set only for users
-	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
+	// One of: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation,
+	// backup.
+	How        string `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"`
+	Resource   string `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
+	Field      string `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // name of the field or variable; empty means all fields
+	Version    uint32 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // secret version; 0 for a backup, which contains all versions
+	Id         string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or ID of the encrypted variable
+	AsPipeline string `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that the principal was running; set only for users
+	Detail     string `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
 	// The next two fields are set only if the caller has the Auditor role.
 	ClientAddress string `protobuf:"bytes,11,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -5513,7 +5548,7 @@ func (x *Release) GetReason() string {
 
 type WhatRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // Required.
 	// NAME=VALUE: only logins with this claim, such as those of one CI job; requires the Auditor role
 	Claim         string `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"`
 	SinceUnixMs   int64  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
@@ -5681,6 +5716,8 @@ type ReceivedValue struct {
 	//   - "unknown": it may still work outside the cluster.
 	//   - "rotated": the fields that a rotation changes are no longer valid.
 	//   - "expired": it is a lease or ID token that has expired or was revoked.
+	//
+	// One of: valid, unknown, rotated, expired.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	Why   string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"` // human-readable explanation
 	// How to invalidate the value:
@@ -5689,6 +5726,8 @@ type ReceivedValue struct {
 	//   - "replace": change the value manually on the server that accepts it.
 	//   - "wait": the cluster is already revoking it.
 	//   - Empty: no action is needed.
+	//
+	// Empty or one of: rotate, revoke, replace, wait.
 	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6064,13 +6103,14 @@ func (x *CheckpointResponse) GetTimeUnixMs() int64 {
 }
 
 type InitRequest struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	BootstrapToken  string                 `protobuf:"bytes,1,opt,name=bootstrap_token,json=bootstrapToken,proto3" json:"bootstrap_token,omitempty"`
-	Name            string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	KeyHolders      []string               `protobuf:"bytes,3,rep,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"` // the key holders' public keys (age recipients); each gets one share
-	Threshold       uint32                 `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"`
-	RequireHardware bool                   `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
-	Link            bool                   `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // also create a one-time link for the first SecurityEngineer
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	BootstrapToken string                 `protobuf:"bytes,1,opt,name=bootstrap_token,json=bootstrapToken,proto3" json:"bootstrap_token,omitempty"` // Required.
+	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Required. The key holders' public keys (age recipients); each gets one share.
+	KeyHolders      []string `protobuf:"bytes,3,rep,name=key_holders,json=keyHolders,proto3" json:"key_holders,omitempty"`
+	Threshold       uint32   `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"` // Required.
+	RequireHardware bool     `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
+	Link            bool     `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // also create a one-time link for the first SecurityEngineer
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -6283,8 +6323,8 @@ type StatusResponse struct {
 	Initialized       bool                   `protobuf:"varint,4,opt,name=initialized,proto3" json:"initialized,omitempty"`
 	Sealed            bool                   `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	SealFlag          bool                   `protobuf:"varint,6,opt,name=seal_flag,json=sealFlag,proto3" json:"seal_flag,omitempty"`
-	SealKind          string                 `protobuf:"bytes,7,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
-	Role              string                 `protobuf:"bytes,8,opt,name=role,proto3" json:"role,omitempty"` // leader, follower, candidate
+	SealKind          string                 `protobuf:"bytes,7,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"` // Empty or one of: pkcs11, tpm, software.
+	Role              string                 `protobuf:"bytes,8,opt,name=role,proto3" json:"role,omitempty"`                         // Empty or one of: leader, follower, candidate.
 	LeaderId          string                 `protobuf:"bytes,9,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	LeaderAddr        string                 `protobuf:"bytes,10,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
 	Term              uint64                 `protobuf:"varint,11,opt,name=term,proto3" json:"term,omitempty"`
@@ -6584,7 +6624,7 @@ type Member struct {
 	PeerAddr       string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
 	ClientAddr     string                 `protobuf:"bytes,3,opt,name=client_addr,json=clientAddr,proto3" json:"client_addr,omitempty"`
 	KeyFingerprint string                 `protobuf:"bytes,4,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // hex SHA-256 of the PKIX public key
-	SealKind       string                 `protobuf:"bytes,5,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
+	SealKind       string                 `protobuf:"bytes,5,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`                   // Empty or one of: pkcs11, tpm, software.
 	Approved       bool                   `protobuf:"varint,6,opt,name=approved,proto3" json:"approved,omitempty"`
 	Quarantined    bool                   `protobuf:"varint,7,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	Voter          bool                   `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
@@ -6737,7 +6777,7 @@ func (x *Member) GetLagMs() int64 {
 
 type PromoteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6781,7 +6821,7 @@ func (x *PromoteRequest) GetNode() string {
 
 type DemoteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6824,9 +6864,10 @@ func (x *DemoteRequest) GetNode() string {
 }
 
 type AttestRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	RootsPem      []byte                 `protobuf:"bytes,2,opt,name=roots_pem,json=rootsPem,proto3" json:"roots_pem,omitempty"` // TPM vendor CA certificates; one of them must have issued the TPM's certificate
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // Required.
+	// Required. TPM vendor CA certificates; one of them must have issued the TPM's certificate.
+	RootsPem      []byte `protobuf:"bytes,2,opt,name=roots_pem,json=rootsPem,proto3" json:"roots_pem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7320,7 +7361,7 @@ func (x *SetMembershipRequest) GetCleanUpAfterMs() int64 {
 
 type UnsealRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Share         string                 `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	Share         string                 `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7424,8 +7465,8 @@ func (x *UnsealResponse) GetNeed() uint32 {
 
 type ApproveAccessRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	CodeHash []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // hash of the enrollment code; the code itself is never sent
-	Share    string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	CodeHash []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // Required. Hash of the enrollment code; the code itself is never sent.
+	Share    string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`                       // Required.
 	// Name of an existing user, who must be the only SecurityEngineer. If set, the key holders
 	// approve a one-time link for that user instead of an enrollment code.
 	LinkFor       string `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"`
@@ -7626,10 +7667,10 @@ func (*SealResponse) Descriptor() ([]byte, []int) {
 
 type JoinTokenRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	TtlSeconds     int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0 means 1 hour
-	NonVoter       bool                   `protobuf:"varint,4,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`       // join as a non-voter
+	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`                                           // Required.
+	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // Required.
+	TtlSeconds     int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`            // 0 means 1 hour
+	NonVoter       bool                   `protobuf:"varint,4,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`                  // join as a non-voter
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7746,8 +7787,8 @@ func (x *JoinTokenResponse) GetExpiresUnix() int64 {
 
 type ApproveRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // hex SHA-256 of the public key that the member must have
+	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`                                           // Required.
+	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // Required. Hex SHA-256 of the public key that the member must have.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7798,7 +7839,7 @@ func (x *ApproveRequest) GetKeyFingerprint() string {
 
 type QuarantineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // Required.
 	Lift          bool                   `protobuf:"varint,2,opt,name=lift,proto3" json:"lift,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7850,7 +7891,7 @@ func (x *QuarantineRequest) GetLift() bool {
 
 type RemoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7930,8 +7971,8 @@ func (*RemoveResponse) Descriptor() ([]byte, []int) {
 
 type FieldsRequest_Ref struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
 	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8045,9 +8086,9 @@ func (x *FieldsResponse_Field) GetGroups() []uint32 {
 
 type InjectRequest_Ref struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Field         string                 `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
+	Field         string                 `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`      // Required.
 	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8113,8 +8154,8 @@ func (x *InjectRequest_Ref) GetVersion() uint32 {
 
 type InjectRequest_EncryptedVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // the ciphertext, which starts with "hizo:v1:"
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // Required. The ciphertext, which starts with "hizo:v1:".
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8165,7 +8206,7 @@ func (x *InjectRequest_EncryptedVariable) GetText() string {
 
 type InjectRequest_Whole struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
 	// If true, return the secret's list of versions instead of its values. If `path` is also empty,
@@ -8592,7 +8633,7 @@ func (x *ListSecretsResponse_Item) GetUpdatedUnix() int64 {
 type VersionsResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	Stage         string                 `protobuf:"bytes,2,opt,name=stage,proto3" json:"stage,omitempty"` // pending, current, previous, old, destroyed
+	Stage         string                 `protobuf:"bytes,2,opt,name=stage,proto3" json:"stage,omitempty"` // One of: pending, current, previous, old, destroyed.
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	By            string                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
 	DeletedUnix   int64                  `protobuf:"varint,5,opt,name=deleted_unix,json=deletedUnix,proto3" json:"deleted_unix,omitempty"`
@@ -8667,7 +8708,7 @@ func (x *VersionsResponse_Item) GetDeletedUnix() int64 {
 
 type GetIdentityResponse_Credential struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // "login", "certificate", "secret-id"
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // One of: login, certificate, secret-id.
 	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // human-readable description; for a login, it names the login method and claims
 	ExpiresUnix   int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8795,7 +8836,7 @@ func (x *GetIdentityResponse_Consumer) GetSeenUnix() int64 {
 
 type ListRolesResponse_Binding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
 	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
 	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,4,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
@@ -8867,6 +8908,8 @@ type GetPermissionsResponse_Item struct {
 	//   - For a secret: "inject", "reveal", "versions", "put", "delete", "undelete" and "destroy".
 	//   - For a vault: "list", and "inject" if the caller's pipeline gives access to one of its
 	//     secrets.
+	//
+	// One of: inject, reveal, versions, put, delete, undelete, destroy, list.
 	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
 	// True if the caller has no permissions on this vault itself, but a policy allows the "inject"
 	// or "versions" action on at least one of its secrets.

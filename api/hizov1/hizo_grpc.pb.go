@@ -5,7 +5,11 @@
 // service.
 //
 // A method without an idempotency_level is a mutation. Its calls must carry a UUIDv7 in
-// "hizo-request-id". Retries reuse that id, so the change is applied once.
+// "hizo-request-id". Retries reuse that ID, so the change is applied once.
+//
+// Field comments are also the source of openapi.json. "Required." at the start marks a field that
+// every request must set. "One of: a, b." lists all values of a string, and "Empty or one of: a, b."
+// also allows the empty string. Requirements that depend on other fields are described in words.
 //
 // Errors carry a google.rpc.ErrorInfo with the domain "hizo", a stable reason such as NOT_LEADER,
 // SEALED, CONFLICT or UNKNOWN_OUTCOME, and metadata. The message is human-readable and says what to
@@ -63,8 +67,11 @@ type AuthServiceClient interface {
 	LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
 	Enroll(ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption) (*LoginResponse, error)
+	// Logout revokes the caller's token, or all of the caller's tokens.
 	Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error)
+	// Renew extends the caller's token.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*LoginResponse, error)
+	// WhoAmI returns the caller's identity and roles.
 	WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
 }
 
@@ -186,8 +193,11 @@ type AuthServiceServer interface {
 	LoginSPIFFE(context.Context, *LoginSPIFFERequest) (*LoginResponse, error)
 	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
 	Enroll(context.Context, *EnrollRequest) (*LoginResponse, error)
+	// Logout revokes the caller's token, or all of the caller's tokens.
 	Logout(context.Context, *LogoutRequest) (*LogoutResponse, error)
+	// Renew extends the caller's token.
 	Renew(context.Context, *RenewRequest) (*LoginResponse, error)
+	// WhoAmI returns the caller's identity and roles.
 	WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error)
 	mustEmbedUnimplementedAuthServiceServer()
 }
@@ -466,7 +476,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type VaultServiceClient interface {
+	// CreateVault creates a vault.
 	CreateVault(ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption) (*Vault, error)
+	// ListVaults lists the vaults.
 	ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error)
 }
 
@@ -502,7 +514,9 @@ func (c *vaultServiceClient) ListVaults(ctx context.Context, in *ListVaultsReque
 // All implementations must embed UnimplementedVaultServiceServer
 // for forward compatibility.
 type VaultServiceServer interface {
+	// CreateVault creates a vault.
 	CreateVault(context.Context, *CreateVaultRequest) (*Vault, error)
+	// ListVaults lists the vaults.
 	ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error)
 	mustEmbedUnimplementedVaultServiceServer()
 }
@@ -618,6 +632,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SecretServiceClient interface {
+	// Put stores a new version of a secret.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Update creates a new version of a secret from an existing version. Fields that the request does
 	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
@@ -640,10 +655,15 @@ type SecretServiceClient interface {
 	// ListInjectable lists the secrets that the caller may fetch with Inject, in whole or in part.
 	// Access may be granted by the caller's pipeline or by a policy.
 	ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error)
+	// List lists the paths in a vault.
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
+	// Versions lists the versions of a secret.
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error)
+	// Delete soft-deletes versions of a secret.
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
+	// Undelete restores deleted versions.
 	Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
+	// Destroy destroys versions permanently.
 	Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	// Purge destroys all versions of a secret and removes its path, so the next Put creates version
 	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
@@ -806,6 +826,7 @@ func (c *secretServiceClient) PutMetadata(ctx context.Context, in *PutMetadataRe
 // All implementations must embed UnimplementedSecretServiceServer
 // for forward compatibility.
 type SecretServiceServer interface {
+	// Put stores a new version of a secret.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Update creates a new version of a secret from an existing version. Fields that the request does
 	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
@@ -828,10 +849,15 @@ type SecretServiceServer interface {
 	// ListInjectable lists the secrets that the caller may fetch with Inject, in whole or in part.
 	// Access may be granted by the caller's pipeline or by a policy.
 	ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error)
+	// List lists the paths in a vault.
 	List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error)
+	// Versions lists the versions of a secret.
 	Versions(context.Context, *VersionsRequest) (*VersionsResponse, error)
+	// Delete soft-deletes versions of a secret.
 	Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
+	// Undelete restores deleted versions.
 	Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
+	// Destroy destroys versions permanently.
 	Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	// Purge destroys all versions of a secret and removes its path, so the next Put creates version
 	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
@@ -1257,16 +1283,27 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IdentityServiceClient interface {
+	// CreateUser creates a user.
 	CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*Identity, error)
+	// ListUsers lists the users.
 	ListUsers(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
+	// DisableUser disables or re-enables a user.
 	DisableUser(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error)
+	// SetPassword sets a user's password.
 	SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*Identity, error)
+	// GrantRole grants a role to a user.
 	GrantRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error)
+	// RevokeRole revokes a role from a user.
 	RevokeRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error)
+	// ListRoles lists who has which role.
 	ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error)
+	// CreateWorkload creates a workload.
 	CreateWorkload(ctx context.Context, in *CreateWorkloadRequest, opts ...grpc.CallOption) (*Identity, error)
+	// ListWorkloads lists the workloads.
 	ListWorkloads(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
+	// DisableWorkload disables or re-enables a workload.
 	DisableWorkload(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error)
+	// CreateSecretID creates a secret ID with which a workload logs in.
 	CreateSecretID(ctx context.Context, in *CreateSecretIDRequest, opts ...grpc.CallOption) (*CreateSecretIDResponse, error)
 	// IssueCertificate signs a client certificate for a user or workload from a PKCS#10 request.
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
@@ -1468,16 +1505,27 @@ func (c *identityServiceClient) Stop(ctx context.Context, in *StopIdentityReques
 // All implementations must embed UnimplementedIdentityServiceServer
 // for forward compatibility.
 type IdentityServiceServer interface {
+	// CreateUser creates a user.
 	CreateUser(context.Context, *CreateUserRequest) (*Identity, error)
+	// ListUsers lists the users.
 	ListUsers(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error)
+	// DisableUser disables or re-enables a user.
 	DisableUser(context.Context, *DisableRequest) (*Identity, error)
+	// SetPassword sets a user's password.
 	SetPassword(context.Context, *SetPasswordRequest) (*Identity, error)
+	// GrantRole grants a role to a user.
 	GrantRole(context.Context, *RoleRequest) (*RoleResponse, error)
+	// RevokeRole revokes a role from a user.
 	RevokeRole(context.Context, *RoleRequest) (*RoleResponse, error)
+	// ListRoles lists who has which role.
 	ListRoles(context.Context, *ListRolesRequest) (*ListRolesResponse, error)
+	// CreateWorkload creates a workload.
 	CreateWorkload(context.Context, *CreateWorkloadRequest) (*Identity, error)
+	// ListWorkloads lists the workloads.
 	ListWorkloads(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error)
+	// DisableWorkload disables or re-enables a workload.
 	DisableWorkload(context.Context, *DisableRequest) (*Identity, error)
+	// CreateSecretID creates a secret ID with which a workload logs in.
 	CreateSecretID(context.Context, *CreateSecretIDRequest) (*CreateSecretIDResponse, error)
 	// IssueCertificate signs a client certificate for a user or workload from a PKCS#10 request.
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
@@ -1977,9 +2025,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type PolicyServiceClient interface {
+	// PutPolicy creates or replaces a Cedar policy.
 	PutPolicy(ctx context.Context, in *PutPolicyRequest, opts ...grpc.CallOption) (*Policy, error)
+	// ListPolicies lists the built-in and custom policies.
 	ListPolicies(ctx context.Context, in *ListPoliciesRequest, opts ...grpc.CallOption) (*ListPoliciesResponse, error)
+	// GetPolicy returns a policy.
 	GetPolicy(ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption) (*Policy, error)
+	// DeletePolicy deletes a custom policy.
 	DeletePolicy(ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption) (*DeletePolicyResponse, error)
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error)
@@ -2073,9 +2125,13 @@ func (c *policyServiceClient) GetPermissions(ctx context.Context, in *GetPermiss
 // All implementations must embed UnimplementedPolicyServiceServer
 // for forward compatibility.
 type PolicyServiceServer interface {
+	// PutPolicy creates or replaces a Cedar policy.
 	PutPolicy(context.Context, *PutPolicyRequest) (*Policy, error)
+	// ListPolicies lists the built-in and custom policies.
 	ListPolicies(context.Context, *ListPoliciesRequest) (*ListPoliciesResponse, error)
+	// GetPolicy returns a policy.
 	GetPolicy(context.Context, *GetPolicyRequest) (*Policy, error)
+	// DeletePolicy deletes a custom policy.
 	DeletePolicy(context.Context, *DeletePolicyRequest) (*DeletePolicyResponse, error)
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(context.Context, *ExplainRequest) (*ExplainResponse, error)
@@ -2317,6 +2373,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuditServiceClient interface {
+	// Tail streams audit records.
 	Tail(ctx context.Context, in *TailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AuditRecord], error)
 	// Search queries the audit log. If a filter names something that has never existed, the call
 	// fails and suggests the closest existing name. The Who and What methods do the same.
@@ -2330,7 +2387,9 @@ type AuditServiceClient interface {
 	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
 	// docs/reference/formats.md.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error)
+	// Prove returns the inclusion proof of an audit record.
 	Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error)
+	// LatestCheckpoint returns the newest signed checkpoint.
 	LatestCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
 }
 
@@ -2434,6 +2493,7 @@ func (c *auditServiceClient) LatestCheckpoint(ctx context.Context, in *Checkpoin
 // All implementations must embed UnimplementedAuditServiceServer
 // for forward compatibility.
 type AuditServiceServer interface {
+	// Tail streams audit records.
 	Tail(*TailRequest, grpc.ServerStreamingServer[AuditRecord]) error
 	// Search queries the audit log. If a filter names something that has never existed, the call
 	// fails and suggests the closest existing name. The Who and What methods do the same.
@@ -2447,7 +2507,9 @@ type AuditServiceServer interface {
 	// Export streams the audit log as JSON lines, in a form that can be verified offline. See
 	// docs/reference/formats.md.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error
+	// Prove returns the inclusion proof of an audit record.
 	Prove(context.Context, *ProveRequest) (*ProveResponse, error)
+	// LatestCheckpoint returns the newest signed checkpoint.
 	LatestCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)
 	mustEmbedUnimplementedAuditServiceServer()
 }
@@ -2683,7 +2745,9 @@ type ClusterServiceClient interface {
 	// Init creates a cluster on an uninitialized node. The request needs the bootstrap token, which
 	// the node writes to a file in its data directory.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
+	// Status returns the state of the responding node.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// Members lists the members of the cluster.
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
 	// Unseal submits one key holder's Shamir share of the root key. It requires no token.
 	Unseal(ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption) (*UnsealResponse, error)
@@ -2691,13 +2755,18 @@ type ClusterServiceClient interface {
 	// have approved an enrollment code, the code can create a new user with the SecurityEngineer
 	// role. The call requires no token.
 	ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error)
+	// Seal removes the keys from the memory of all nodes.
 	Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error)
+	// CreateJoinToken creates a one-time token for a new node.
 	CreateJoinToken(ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption) (*JoinTokenResponse, error)
 	// Attest asks a member to prove to the leader that its keys are held in a TPM. The member need
 	// not be approved yet. If the proof fails, the call returns CONFLICT.
 	Attest(ctx context.Context, in *AttestRequest, opts ...grpc.CallOption) (*AttestResponse, error)
+	// Approve allows a member to hold a share of the root key.
 	Approve(ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption) (*Member, error)
+	// Quarantine revokes or restores a member's access to the cluster's keys.
 	Quarantine(ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption) (*Member, error)
+	// Remove removes a member permanently.
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
 	// Promote makes a member a Raft voter, once the member has kept up with the leader for
 	// MembershipSettings.stabilize_ms. The member then receives a Shamir share of the root key.
@@ -2710,8 +2779,9 @@ type ClusterServiceClient interface {
 	// CorrectTime resets the cluster's replicated time to the time on the voters' clocks. Use it
 	// after a wrong clock has moved the replicated time into the future.
 	CorrectTime(ctx context.Context, in *CorrectTimeRequest, opts ...grpc.CallOption) (*CorrectTimeResponse, error)
-	// GetMembership returns the membership settings. SetMembership changes them.
+	// GetMembership returns the membership settings.
 	GetMembership(ctx context.Context, in *GetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error)
+	// SetMembership changes the membership settings.
 	SetMembership(ctx context.Context, in *SetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error)
 }
 
@@ -2900,7 +2970,9 @@ type ClusterServiceServer interface {
 	// Init creates a cluster on an uninitialized node. The request needs the bootstrap token, which
 	// the node writes to a file in its data directory.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
+	// Status returns the state of the responding node.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// Members lists the members of the cluster.
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
 	// Unseal submits one key holder's Shamir share of the root key. It requires no token.
 	Unseal(context.Context, *UnsealRequest) (*UnsealResponse, error)
@@ -2908,13 +2980,18 @@ type ClusterServiceServer interface {
 	// have approved an enrollment code, the code can create a new user with the SecurityEngineer
 	// role. The call requires no token.
 	ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error)
+	// Seal removes the keys from the memory of all nodes.
 	Seal(context.Context, *SealRequest) (*SealResponse, error)
+	// CreateJoinToken creates a one-time token for a new node.
 	CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error)
 	// Attest asks a member to prove to the leader that its keys are held in a TPM. The member need
 	// not be approved yet. If the proof fails, the call returns CONFLICT.
 	Attest(context.Context, *AttestRequest) (*AttestResponse, error)
+	// Approve allows a member to hold a share of the root key.
 	Approve(context.Context, *ApproveRequest) (*Member, error)
+	// Quarantine revokes or restores a member's access to the cluster's keys.
 	Quarantine(context.Context, *QuarantineRequest) (*Member, error)
+	// Remove removes a member permanently.
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
 	// Promote makes a member a Raft voter, once the member has kept up with the leader for
 	// MembershipSettings.stabilize_ms. The member then receives a Shamir share of the root key.
@@ -2927,8 +3004,9 @@ type ClusterServiceServer interface {
 	// CorrectTime resets the cluster's replicated time to the time on the voters' clocks. Use it
 	// after a wrong clock has moved the replicated time into the future.
 	CorrectTime(context.Context, *CorrectTimeRequest) (*CorrectTimeResponse, error)
-	// GetMembership returns the membership settings. SetMembership changes them.
+	// GetMembership returns the membership settings.
 	GetMembership(context.Context, *GetMembershipRequest) (*MembershipSettings, error)
+	// SetMembership changes the membership settings.
 	SetMembership(context.Context, *SetMembershipRequest) (*MembershipSettings, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }

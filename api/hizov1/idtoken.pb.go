@@ -101,7 +101,7 @@ func (x *IDProvider) GetJwks() string {
 
 type PutIDProviderRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // an https URL without a trailing slash
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // Required. An https URL without a trailing slash.
 	// a workload that may call PublishIDKeys; if empty, only SecurityEngineers may call it
 	Publisher     string `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -350,9 +350,9 @@ func (x *PublishIDKeysRequest) GetWritten() []string {
 
 type SetIDAudienceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Pipeline      string                 `protobuf:"bytes,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
-	Audience      string                 `protobuf:"bytes,3,opt,name=audience,proto3" json:"audience,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                              // Required.
+	Pipeline      string                 `protobuf:"bytes,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                        // Required.
+	Audience      string                 `protobuf:"bytes,3,opt,name=audience,proto3" json:"audience,omitempty"`                        // Required.
 	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // token lifetime, from 5 to 3600; 0 means 600
 	Remove        bool                   `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -461,10 +461,11 @@ func (*SetIDAudienceResponse) Descriptor() ([]byte, []int) {
 }
 
 type IssueIDTokenRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Audience      string                 `protobuf:"bytes,1,opt,name=audience,proto3" json:"audience,omitempty"`
-	ExecutionKey  []byte                 `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key to which the token is encrypted; see InjectRequest.execution_key
-	Execution     string                 `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Audience string                 `protobuf:"bytes,1,opt,name=audience,proto3" json:"audience,omitempty"` // Required.
+	// Required. HPKE public key to which the token is encrypted; see InjectRequest.execution_key.
+	ExecutionKey  []byte `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"`
+	Execution     string `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,7 +577,7 @@ func (x *IssueIDTokenResponse) GetTtlSeconds() uint32 {
 type IDProvider_Key struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`                                         // "unpublished", "waiting", "signing", "retired"
+	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`                                         // One of: unpublished, waiting, signing, retired.
 	SignsFromUnix int64                  `protobuf:"varint,3,opt,name=signs_from_unix,json=signsFromUnix,proto3" json:"signs_from_unix,omitempty"` // when the key starts signing; 0 if it is not published yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -37,6 +37,7 @@ type IDTokenServiceClient interface {
 	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
 	// Later calls can change the `publisher` field, but not `url`.
 	PutIDProvider(ctx context.Context, in *PutIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
+	// GetIDProvider returns the provider's URL and public keys.
 	GetIDProvider(ctx context.Context, in *GetIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(ctx context.Context, in *DeleteIDProviderRequest, opts ...grpc.CallOption) (*DeleteIDProviderResponse, error)
@@ -138,6 +139,7 @@ type IDTokenServiceServer interface {
 	// PutIDProvider sets up the cluster as an OpenID provider, and generates the first signing key.
 	// Later calls can change the `publisher` field, but not `url`.
 	PutIDProvider(context.Context, *PutIDProviderRequest) (*IDProvider, error)
+	// GetIDProvider returns the provider's URL and public keys.
 	GetIDProvider(context.Context, *GetIDProviderRequest) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(context.Context, *DeleteIDProviderRequest) (*DeleteIDProviderResponse, error)

@@ -24,20 +24,22 @@ const (
 )
 
 type Issuer struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`                      // "oidc", "spiffe"
-	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                        // the iss claim; for SPIFFE, the trust domain ("spiffe://example.org")
-	Audiences     []string               `protobuf:"bytes,4,rep,name=audiences,proto3" json:"audiences,omitempty"`            // default: "hizo:" followed by the cluster id
-	Algorithms    []string               `protobuf:"bytes,5,rep,name=algorithms,proto3" json:"algorithms,omitempty"`          // default: RS256 and ES256
-	Keys          []byte                 `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS or a SPIFFE trust bundle; if empty, the keys are fetched from the issuer
-	KeysUrl       string                 `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // URL of the JWKS; if empty, it is found by OIDC discovery
-	Ca            []byte                 `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM CA certificates for TLS connections to the issuer
-	AllowLocal    bool                   `protobuf:"varint,9,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`
-	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // if true, each of the issuer's tokens can be used for only one login
-	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // maximum age of the issuer's tokens; default: 25 hours
-	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // this and the following fields are set by the server
-	CreatedUnix   int64                  `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`           // Required.
+	Kind      string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`           // Empty or one of: oidc, spiffe. Empty means oidc.
+	Url       string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`             // Required. The iss claim; for SPIFFE, the trust domain ("spiffe://example.org").
+	Audiences []string               `protobuf:"bytes,4,rep,name=audiences,proto3" json:"audiences,omitempty"` // default: "hizo:" followed by the cluster id
+	// One of: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA. The default is
+	// RS256 and ES256.
+	Algorithms    []string `protobuf:"bytes,5,rep,name=algorithms,proto3" json:"algorithms,omitempty"`
+	Keys          []byte   `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS or a SPIFFE trust bundle; if empty, the keys are fetched from the issuer
+	KeysUrl       string   `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // URL of the JWKS; if empty, it is found by OIDC discovery
+	Ca            []byte   `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM CA certificates for TLS connections to the issuer
+	AllowLocal    bool     `protobuf:"varint,9,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`
+	Once          bool     `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // if true, each of the issuer's tokens can be used for only one login
+	MaxAgeSeconds int64    `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // maximum age of the issuer's tokens; default: 25 hours
+	By            string   `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // this and the following fields are set by the server
+	CreatedUnix   int64    `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	// Only GetIssuer sets the following fields. They cover the time since the responding node started
 	// or the issuer was last updated.
 	FetchFailure   string `protobuf:"bytes,14,opt,name=fetch_failure,json=fetchFailure,proto3" json:"fetch_failure,omitempty"`          // why the last fetch of the keys failed
@@ -183,7 +185,7 @@ func (x *Issuer) GetUnknownKeyUnix() int64 {
 
 type PutIssuerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Issuer        *Issuer                `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	Issuer        *Issuer                `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`                                  // Required.
 	RevokeLogins  bool                   `protobuf:"varint,2,opt,name=revoke_logins,json=revokeLogins,proto3" json:"revoke_logins,omitempty"` // revoke the tokens that were issued through this issuer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -332,7 +334,7 @@ func (x *ListIssuersResponse) GetNext() string {
 
 type GetIssuerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -376,7 +378,7 @@ func (x *GetIssuerRequest) GetName() string {
 
 type DeleteIssuerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -456,7 +458,7 @@ func (*DeleteIssuerResponse) Descriptor() ([]byte, []int) {
 
 type Claim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	Value         string                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -508,9 +510,9 @@ func (x *Claim) GetValue() string {
 
 type Binding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Issuer        string                 `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                           // Required.
+	Issuer        string                 `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`                                       // Required.
+	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`                                   // Required.
 	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // claims that the machine must have, with exactly these values
 	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // optional Cedar expression that the claims must also satisfy
 	Carry         []string               `protobuf:"bytes,6,rep,name=carry,proto3" json:"carry,omitempty"`                                         // additional claims to expose to policies in context.claims
@@ -616,7 +618,7 @@ func (x *Binding) GetCreatedUnix() int64 {
 
 type PutBindingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Binding       *Binding               `protobuf:"bytes,1,opt,name=binding,proto3" json:"binding,omitempty"`
+	Binding       *Binding               `protobuf:"bytes,1,opt,name=binding,proto3" json:"binding,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -757,7 +759,7 @@ func (x *ListBindingsResponse) GetNext() string {
 
 type GetBindingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,7 +803,7 @@ func (x *GetBindingRequest) GetName() string {
 
 type DeleteBindingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -881,7 +883,7 @@ func (*DeleteBindingResponse) Descriptor() ([]byte, []int) {
 
 type TestBindingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	Token         string                 `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

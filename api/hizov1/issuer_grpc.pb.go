@@ -38,14 +38,18 @@ const (
 type IssuerServiceClient interface {
 	// PutIssuer creates or updates an issuer.
 	PutIssuer(ctx context.Context, in *PutIssuerRequest, opts ...grpc.CallOption) (*Issuer, error)
+	// ListIssuers lists the issuers.
 	ListIssuers(ctx context.Context, in *ListIssuersRequest, opts ...grpc.CallOption) (*ListIssuersResponse, error)
+	// GetIssuer returns an issuer.
 	GetIssuer(ctx context.Context, in *GetIssuerRequest, opts ...grpc.CallOption) (*Issuer, error)
 	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(ctx context.Context, in *DeleteIssuerRequest, opts ...grpc.CallOption) (*DeleteIssuerResponse, error)
 	// PutBinding creates or updates a binding. Tokens that were issued through the binding become
 	// invalid if their claims no longer match it.
 	PutBinding(ctx context.Context, in *PutBindingRequest, opts ...grpc.CallOption) (*Binding, error)
+	// ListBindings lists the bindings.
 	ListBindings(ctx context.Context, in *ListBindingsRequest, opts ...grpc.CallOption) (*ListBindingsResponse, error)
+	// GetBinding returns a binding.
 	GetBinding(ctx context.Context, in *GetBindingRequest, opts ...grpc.CallOption) (*Binding, error)
 	// DeleteBinding deletes a binding and revokes the tokens that were issued through it.
 	DeleteBinding(ctx context.Context, in *DeleteBindingRequest, opts ...grpc.CallOption) (*DeleteBindingResponse, error)
@@ -157,14 +161,18 @@ func (c *issuerServiceClient) TestBinding(ctx context.Context, in *TestBindingRe
 type IssuerServiceServer interface {
 	// PutIssuer creates or updates an issuer.
 	PutIssuer(context.Context, *PutIssuerRequest) (*Issuer, error)
+	// ListIssuers lists the issuers.
 	ListIssuers(context.Context, *ListIssuersRequest) (*ListIssuersResponse, error)
+	// GetIssuer returns an issuer.
 	GetIssuer(context.Context, *GetIssuerRequest) (*Issuer, error)
 	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(context.Context, *DeleteIssuerRequest) (*DeleteIssuerResponse, error)
 	// PutBinding creates or updates a binding. Tokens that were issued through the binding become
 	// invalid if their claims no longer match it.
 	PutBinding(context.Context, *PutBindingRequest) (*Binding, error)
+	// ListBindings lists the bindings.
 	ListBindings(context.Context, *ListBindingsRequest) (*ListBindingsResponse, error)
+	// GetBinding returns a binding.
 	GetBinding(context.Context, *GetBindingRequest) (*Binding, error)
 	// DeleteBinding deletes a binding and revokes the tokens that were issued through it.
 	DeleteBinding(context.Context, *DeleteBindingRequest) (*DeleteBindingResponse, error)

@@ -25,7 +25,7 @@ const (
 
 type RotateVaultRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -121,7 +121,7 @@ func (x *RotateVaultResponse) GetKeyGeneration() uint32 {
 
 type RotateRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Subject string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Subject string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"` // Required.
 	// The next two fields apply only if `subject` is "key-holder-shares". They give the key holders'
 	// public keys (age recipients) and the number of shares needed to unseal. Leave them empty to
 	// keep the current settings.
@@ -252,7 +252,7 @@ func (x *KeySchedule) GetWindow() string {
 
 type SetKeyScheduleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`   // Required.
 	Schedule      *KeySchedule           `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"` // if unset, the schedule is removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -749,8 +749,8 @@ func (x *KeyHolderShare) GetConfirmedUnix() int64 {
 
 type ConfirmKeyHolderShareRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	KeyHolder     uint32                 `protobuf:"varint,1,opt,name=key_holder,json=keyHolder,proto3" json:"key_holder,omitempty"`
-	Code          []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"`
+	KeyHolder     uint32                 `protobuf:"varint,1,opt,name=key_holder,json=keyHolder,proto3" json:"key_holder,omitempty"` // Required.
+	Code          []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"`                             // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

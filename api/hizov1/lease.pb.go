@@ -28,7 +28,7 @@ type LeaseRole struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                                                                               // kind of database: "postgresql", "mariadb" or "redis"
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                                                                               // One of: postgresql, mariadb, redis.
 	Config        map[string]string      `protobuf:"bytes,4,rep,name=config,proto3" json:"config,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
 	Admin         string                 `protobuf:"bytes,5,opt,name=admin,proto3" json:"admin,omitempty"`                                                                             // VAULT/PATH of the secret with the admin credential that creates users
 	TtlSeconds    int64                  `protobuf:"varint,6,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
@@ -150,14 +150,14 @@ func (x *LeaseRole) GetLeases() uint32 {
 
 type PutLeaseRoleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	Config        map[string]string      `protobuf:"bytes,4,rep,name=config,proto3" json:"config,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Admin         string                 `protobuf:"bytes,5,opt,name=admin,proto3" json:"admin,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,6,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`            // 0 means 1 hour
-	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // 0 means 24 hours
-	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`                                        // maximum number of concurrent leases; 0 means 1000
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                                                             // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                                                               // Required.
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                                                                               // Required. One of: postgresql, mariadb, redis.
+	Config        map[string]string      `protobuf:"bytes,4,rep,name=config,proto3" json:"config,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // Required.
+	Admin         string                 `protobuf:"bytes,5,opt,name=admin,proto3" json:"admin,omitempty"`                                                                             // Required.
+	TtlSeconds    int64                  `protobuf:"varint,6,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`                                                // 0 means 1 hour
+	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"`                                     // 0 means 24 hours
+	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`                                                                            // maximum number of concurrent leases; 0 means 1000
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,8 +250,8 @@ func (x *PutLeaseRoleRequest) GetLimit() uint32 {
 
 type LeaseRoleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -302,7 +302,7 @@ func (x *LeaseRoleRequest) GetName() string {
 
 type ListLeaseRolesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -443,10 +443,10 @@ func (*DeleteLeaseRoleResponse) Descriptor() ([]byte, []int) {
 
 type IssueLeaseRequest struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
-	Vault        string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Role         string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	Vault        string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                   // Required.
+	Role         string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`                                     // Required.
 	TtlSeconds   int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`      // 0 means the lease role's TTL
-	ExecutionKey []byte                 `protobuf:"bytes,4,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key to which the credential is encrypted
+	ExecutionKey []byte                 `protobuf:"bytes,4,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // Required. HPKE public key to which the credential is encrypted.
 	Execution    string                 `protobuf:"bytes,5,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the job's run in the audit record
 	// Optional name of an upstream server in the same vault whose credential comes from this lease
 	// role. If set, the call requires the "connect" permission instead of the "lease" permission.
@@ -631,7 +631,7 @@ func (x *IssueLeaseResponse) GetResponseKey() []byte {
 
 type RenewLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                    // Required.
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // new lifetime, counted from now; 0 means the lease role's TTL
 	Upstream      string                 `protobuf:"bytes,3,opt,name=upstream,proto3" json:"upstream,omitempty"`                        // see IssueLeaseRequest.upstream
 	unknownFields protoimpl.UnknownFields
@@ -691,7 +691,7 @@ func (x *RenewLeaseRequest) GetUpstream() string {
 
 type GetLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -734,24 +734,25 @@ func (x *GetLeaseRequest) GetId() string {
 }
 
 type Lease struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Id             string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Vault          string                 `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"`
-	Role           string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
-	Principal      string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
-	Pipeline       string                 `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME, if any
-	Username       string                 `protobuf:"bytes,6,opt,name=username,proto3" json:"username,omitempty"`
-	State          string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"` // "creating", "active", "revoking", "failed" (revocation failed)
-	IssuedUnix     int64                  `protobuf:"varint,8,opt,name=issued_unix,json=issuedUnix,proto3" json:"issued_unix,omitempty"`
-	ExpiresUnix    int64                  `protobuf:"varint,9,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	MaxExpiresUnix int64                  `protobuf:"varint,10,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
-	Server         string                 `protobuf:"bytes,11,opt,name=server,proto3" json:"server,omitempty"`
-	AdminVersion   uint32                 `protobuf:"varint,12,opt,name=admin_version,json=adminVersion,proto3" json:"admin_version,omitempty"`
-	Failures       uint32                 `protobuf:"varint,13,opt,name=failures,proto3" json:"failures,omitempty"` // number of failed attempts to drop the database user
-	RetryUnix      int64                  `protobuf:"varint,14,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
-	LastError      string                 `protobuf:"bytes,15,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
-	Login          string                 `protobuf:"bytes,16,opt,name=login,proto3" json:"login,omitempty"`                                                                             // identifies the login that obtained the lease; see RevokeLeasesRequest.own_login
-	Claims         map[string]string      `protobuf:"bytes,17,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // identity provider's claims for the login that obtained the lease
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Vault     string                 `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"`
+	Role      string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
+	Principal string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	Pipeline  string                 `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME, if any
+	Username  string                 `protobuf:"bytes,6,opt,name=username,proto3" json:"username,omitempty"`
+	// One of: creating, active, revoking, failed. "failed" means that the revocation failed.
+	State          string            `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
+	IssuedUnix     int64             `protobuf:"varint,8,opt,name=issued_unix,json=issuedUnix,proto3" json:"issued_unix,omitempty"`
+	ExpiresUnix    int64             `protobuf:"varint,9,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	MaxExpiresUnix int64             `protobuf:"varint,10,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
+	Server         string            `protobuf:"bytes,11,opt,name=server,proto3" json:"server,omitempty"`
+	AdminVersion   uint32            `protobuf:"varint,12,opt,name=admin_version,json=adminVersion,proto3" json:"admin_version,omitempty"`
+	Failures       uint32            `protobuf:"varint,13,opt,name=failures,proto3" json:"failures,omitempty"` // number of failed attempts to drop the database user
+	RetryUnix      int64             `protobuf:"varint,14,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
+	LastError      string            `protobuf:"bytes,15,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	Login          string            `protobuf:"bytes,16,opt,name=login,proto3" json:"login,omitempty"`                                                                             // identifies the login that obtained the lease; see RevokeLeasesRequest.own_login
+	Claims         map[string]string `protobuf:"bytes,17,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // identity provider's claims for the login that obtained the lease
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }

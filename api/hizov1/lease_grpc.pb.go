@@ -43,7 +43,9 @@ type LeaseServiceClient interface {
 	// PutRole creates or changes a lease role, the template from which leases are issued. Existing
 	// leases keep their original settings.
 	PutRole(ctx context.Context, in *PutLeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
+	// ListRoles lists the lease roles of a vault.
 	ListRoles(ctx context.Context, in *ListLeaseRolesRequest, opts ...grpc.CallOption) (*ListLeaseRolesResponse, error)
+	// GetRole returns a lease role.
 	GetRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
 	// DeleteRole removes a lease role and revokes its leases.
 	DeleteRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*DeleteLeaseRoleResponse, error)
@@ -56,7 +58,9 @@ type LeaseServiceClient interface {
 	Renew(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*Lease, error)
 	// Revoke revokes one lease, or all leases of a role, pipeline, identity, claim or login.
 	Revoke(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
+	// Get returns a lease.
 	Get(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*Lease, error)
+	// List lists leases.
 	List(ctx context.Context, in *ListLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error)
 	// ListFailed lists the leases whose database users could not be dropped.
 	ListFailed(ctx context.Context, in *ListFailedLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error)
@@ -202,7 +206,9 @@ type LeaseServiceServer interface {
 	// PutRole creates or changes a lease role, the template from which leases are issued. Existing
 	// leases keep their original settings.
 	PutRole(context.Context, *PutLeaseRoleRequest) (*LeaseRole, error)
+	// ListRoles lists the lease roles of a vault.
 	ListRoles(context.Context, *ListLeaseRolesRequest) (*ListLeaseRolesResponse, error)
+	// GetRole returns a lease role.
 	GetRole(context.Context, *LeaseRoleRequest) (*LeaseRole, error)
 	// DeleteRole removes a lease role and revokes its leases.
 	DeleteRole(context.Context, *LeaseRoleRequest) (*DeleteLeaseRoleResponse, error)
@@ -215,7 +221,9 @@ type LeaseServiceServer interface {
 	Renew(context.Context, *RenewLeaseRequest) (*Lease, error)
 	// Revoke revokes one lease, or all leases of a role, pipeline, identity, claim or login.
 	Revoke(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
+	// Get returns a lease.
 	Get(context.Context, *GetLeaseRequest) (*Lease, error)
+	// List lists leases.
 	List(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error)
 	// ListFailed lists the leases whose database users could not be dropped.
 	ListFailed(context.Context, *ListFailedLeasesRequest) (*ListLeasesResponse, error)

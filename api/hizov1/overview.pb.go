@@ -62,13 +62,19 @@ func (*GetOverviewRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetOverviewResponse struct {
-	state         protoimpl.MessageState      `protogen:"open.v1"`
-	Items         []*GetOverviewResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`             // at most 20 of each kind
-	Omitted       uint32                      `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`        // lower bound on the number of items omitted
-	Checked       []string                    `protobuf:"bytes,3,rep,name=checked,proto3" json:"checked,omitempty"`         // topics that were checked completely
-	Unavailable   []string                    `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"` // topics that could not be checked completely at this moment
-	Hidden        []string                    `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`           // topics that the caller is not allowed to see completely
-	TimeUnix      int64                       `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
+	state   protoimpl.MessageState      `protogen:"open.v1"`
+	Items   []*GetOverviewResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`      // at most 20 of each kind
+	Omitted uint32                      `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // lower bound on the number of items omitted
+	// Topics that were checked completely. One of: cluster, node, rotation, lease, pipeline, key,
+	// backup, sink, checkpoint, issuer, access, denials.
+	Checked []string `protobuf:"bytes,3,rep,name=checked,proto3" json:"checked,omitempty"`
+	// Topics that could not be checked completely at this moment. One of: cluster, node, rotation,
+	// lease, pipeline, key, backup, sink, checkpoint, issuer, access, denials.
+	Unavailable []string `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
+	// Topics that the caller is not allowed to see completely. One of: cluster, node, rotation,
+	// lease, pipeline, key, backup, sink, checkpoint, issuer, access, denials.
+	Hidden        []string `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`
+	TimeUnix      int64    `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,7 +156,7 @@ type FindRequest struct {
 	// Words that must all occur in a name, ignoring case. The limit is 200 bytes. The text is stored
 	// encrypted in the audit record.
 	Text          string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
-	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`   // "identity", "pipeline" or "secret"; empty means all
+	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`   // Empty or one of: identity, pipeline, secret. Empty means all.
 	After         string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: the `next` field of the previous response
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -270,8 +276,17 @@ func (x *FindResponse) GetClosedVaults() []string {
 
 type GetOverviewResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Stable name of the condition, as TOPIC.CONDITION, such as "node.unreachable". docs/operate/monitoring.md
-	// lists all kinds.
+	// Stable name of the condition, as TOPIC.CONDITION. One of: cluster.no-leader, cluster.sealed,
+	// cluster.unavailable, cluster.no-fault-tolerance, cluster.even-voters, cluster.time-ahead,
+	// cluster.ca-expiring, node.unreachable, node.quarantined, node.unapproved, node.joining,
+	// node.sealed, node.lagging, node.no-share, node.seal-failing, node.disk-low, node.clock-skew,
+	// node.snapshot-overdue, node.old-version, node.tampered, node.certificate-expiring,
+	// node.web-disabled, node.web-certificate-invalid, node.web-certificate-expiring,
+	// rotation.failing, rotation.dry-run-failed, rotation.paused, rotation.overdue,
+	// rotation.blocked, lease.irrevocable, pipeline.variable-expiring, key.shares-unconfirmed,
+	// key.rotation-stuck, backup.not-configured, backup.failing, backup.overdue, sink.failing,
+	// sink.lagging, sink.change-pending, checkpoint.stalled, issuer.unreachable,
+	// access.one-engineer, access.break-glass, denials.burst.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The affected node or object. It is empty if the condition concerns the whole cluster.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -357,7 +372,7 @@ func (x *GetOverviewResponse_Item) GetCommand() string {
 
 type FindResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // One of: identity, pipeline, secret.
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // user/NAME, workload/NAME, VAULT/NAME or VAULT/PATH
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

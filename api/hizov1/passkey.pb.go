@@ -69,13 +69,14 @@ func (x *SessionRequest) GetActive() bool {
 }
 
 type CreateLinkRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	CodeHash      []byte                 `protobuf:"bytes,2,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // hash of the link's code; the caller generates the code and gives it to the user
-	Passkey       bool                   `protobuf:"varint,3,opt,name=passkey,proto3" json:"passkey,omitempty"`                  // the link lets the user add one passkey
-	Account       bool                   `protobuf:"varint,4,opt,name=account,proto3" json:"account,omitempty"`                  // the link lets the user bind one single sign-on account
-	Login         bool                   `protobuf:"varint,5,opt,name=login,proto3" json:"login,omitempty"`                      // the link lets the user log in once; development clusters only
-	Replace       bool                   `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`                  // the new passkey replaces the user's existing ones
+	state protoimpl.MessageState `protogen:"open.v1"`
+	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // Required.
+	// Required. Hash of the link's code; the caller generates the code and gives it to the user.
+	CodeHash      []byte `protobuf:"bytes,2,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"`
+	Passkey       bool   `protobuf:"varint,3,opt,name=passkey,proto3" json:"passkey,omitempty"` // the link lets the user add one passkey
+	Account       bool   `protobuf:"varint,4,opt,name=account,proto3" json:"account,omitempty"` // the link lets the user bind one single sign-on account
+	Login         bool   `protobuf:"varint,5,opt,name=login,proto3" json:"login,omitempty"`     // the link lets the user log in once; development clusters only
+	Replace       bool   `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"` // the new passkey replaces the user's existing ones
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -154,7 +155,7 @@ func (x *CreateLinkRequest) GetReplace() bool {
 
 type LinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,7 +283,7 @@ func (x *Link) GetReplace() bool {
 
 type EnrollPasskeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`   // secret code of a one-time link that was created for the caller
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`   // Required. Secret code of a one-time link that was created for the caller.
 	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"` // display name; at most 64 bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -379,7 +380,7 @@ func (x *GetPasskeysRequest) GetUser() string {
 type RevokePasskeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty means the caller
-	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`     // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -264,8 +264,8 @@ func (x *PipelineKey) GetUntilUnix() int64 {
 
 type CreatePipelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`           // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`             // Required.
 	Identities    []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // workloads that run the pipeline; see SetIdentities
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -436,8 +436,8 @@ func (x *ListPipelinesResponse) GetMore() bool {
 
 type GetPipelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -488,8 +488,8 @@ func (x *GetPipelineRequest) GetName() string {
 
 type DeletePipelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,9 +576,9 @@ func (*DeletePipelineResponse) Descriptor() ([]byte, []int) {
 
 type SetIdentitiesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Add           []string               `protobuf:"bytes,3,rep,name=add,proto3" json:"add,omitempty"` // "train" or "workload/train"
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
+	Add           []string               `protobuf:"bytes,3,rep,name=add,proto3" json:"add,omitempty"`     // "train" or "workload/train"
 	Remove        []string               `protobuf:"bytes,4,rep,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -644,9 +644,9 @@ func (x *SetIdentitiesRequest) GetRemove() []string {
 
 type SetUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Users         []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"` // "alice" or "user/alice"
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
+	Users         []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"` // Required. "alice" or "user/alice".
 	Remove        bool                   `protobuf:"varint,4,opt,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -712,8 +712,8 @@ func (x *SetUsersRequest) GetRemove() bool {
 
 type SetVariablesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
 	Set   []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
 	Unset []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"` // variable names, or references of the form hizo://VAULT/PATH#*
 	// Allows reserved variable names such as PATH in `set`. Variables that come from a wildcard
@@ -790,8 +790,8 @@ func (x *SetVariablesRequest) GetAllowReserved() bool {
 
 type SetOfflineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`        // Required.
 	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // how long values may be cached, at most 24 hours; 0 disables caching
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -850,8 +850,8 @@ func (x *SetOfflineRequest) GetSeconds() uint32 {
 
 type GetPipelineKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -902,8 +902,8 @@ func (x *GetPipelineKeyRequest) GetName() string {
 
 type RotatePipelineKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                 // Required.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                   // Required.
 	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long the older keys stay valid; 0 makes them expire immediately
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1030,8 +1030,8 @@ func (x *PipelineKeyResponse) GetOldUntilUnix() int64 {
 
 type RevokeEncryptedVariableRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
-	Vault     string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Vault     string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`         // Required.
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`           // Required.
 	Encrypted string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext to revoke (hizo:v1:…); set either this field or `id`
 	// ID of the encrypted variable, 48 hex digits. Re-encryption keeps the ID, so a revocation
 	// applies to all copies.
@@ -1154,7 +1154,8 @@ type ReencryptRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if `vault` and `name` are empty, the pipeline is found from the ciphertexts' key ID
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// variables to re-encrypt, returned in the same order; if one fails, the whole call fails
+	// Required. Variables to re-encrypt, returned in the same order; if one fails, the whole call
+	// fails.
 	Items         []*ReencryptRequest_Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1333,8 +1334,8 @@ func (x *ListPipelinesResponse_Item) GetCreatedUnix() int64 {
 
 type ReencryptRequest_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Variable      string                 `protobuf:"bytes,1,opt,name=variable,proto3" json:"variable,omitempty"`
-	Encrypted     string                 `protobuf:"bytes,2,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	Variable      string                 `protobuf:"bytes,1,opt,name=variable,proto3" json:"variable,omitempty"`   // Required.
+	Encrypted     string                 `protobuf:"bytes,2,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -42,12 +42,16 @@ const (
 // run the job, the variables that each run receives, and the keys for encrypted variables. A run
 // fetches its values with SecretService.Inject.
 type PipelineServiceClient interface {
+	// CreatePipeline creates a pipeline.
 	CreatePipeline(ctx context.Context, in *CreatePipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
+	// ListPipelines lists pipelines.
 	ListPipelines(ctx context.Context, in *ListPipelinesRequest, opts ...grpc.CallOption) (*ListPipelinesResponse, error)
+	// GetPipeline returns a pipeline.
 	GetPipeline(ctx context.Context, in *GetPipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// Check reports which variables the pipeline's next run would receive, and why recent runs were
 	// denied. It returns no secret values. It requires the same permission as GetPipeline.
 	Check(ctx context.Context, in *CheckPipelineRequest, opts ...grpc.CallOption) (*CheckPipelineResponse, error)
+	// DeletePipeline deletes a pipeline with its variables and keys.
 	DeletePipeline(ctx context.Context, in *DeletePipelineRequest, opts ...grpc.CallOption) (*DeletePipelineResponse, error)
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(ctx context.Context, in *SetIdentitiesRequest, opts ...grpc.CallOption) (*Pipeline, error)
@@ -220,12 +224,16 @@ func (c *pipelineServiceClient) Reencrypt(ctx context.Context, in *ReencryptRequ
 // run the job, the variables that each run receives, and the keys for encrypted variables. A run
 // fetches its values with SecretService.Inject.
 type PipelineServiceServer interface {
+	// CreatePipeline creates a pipeline.
 	CreatePipeline(context.Context, *CreatePipelineRequest) (*Pipeline, error)
+	// ListPipelines lists pipelines.
 	ListPipelines(context.Context, *ListPipelinesRequest) (*ListPipelinesResponse, error)
+	// GetPipeline returns a pipeline.
 	GetPipeline(context.Context, *GetPipelineRequest) (*Pipeline, error)
 	// Check reports which variables the pipeline's next run would receive, and why recent runs were
 	// denied. It returns no secret values. It requires the same permission as GetPipeline.
 	Check(context.Context, *CheckPipelineRequest) (*CheckPipelineResponse, error)
+	// DeletePipeline deletes a pipeline with its variables and keys.
 	DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error)
 	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error)

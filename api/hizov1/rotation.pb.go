@@ -26,8 +26,8 @@ const (
 
 type RotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -77,19 +77,21 @@ func (x *RotationRequest) GetPath() string {
 }
 
 type SetRotationRequest struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path             string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Target           string                 `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	Options          map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
-	EverySeconds     int64                  `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // set either every_seconds or cron
-	Cron             string                 `protobuf:"bytes,6,opt,name=cron,proto3" json:"cron,omitempty"`
-	Zone             string                 `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
-	Window           string                 `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
-	GraceSeconds     int64                  `protobuf:"varint,9,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
-	WaitForConsumers bool                   `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
-	DeadlineSeconds  int64                  `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"` // maximum wait if wait_for_consumers is set; 0 means 24 hours
-	RevokeIssued     bool                   `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
+	// Required. One of: generated, postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook,
+	// command.
+	Target           string            `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	Options          map[string]string `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
+	EverySeconds     int64             `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // set either every_seconds or cron
+	Cron             string            `protobuf:"bytes,6,opt,name=cron,proto3" json:"cron,omitempty"`
+	Zone             string            `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
+	Window           string            `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
+	GraceSeconds     int64             `protobuf:"varint,9,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
+	WaitForConsumers bool              `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
+	DeadlineSeconds  int64             `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"` // maximum wait if wait_for_consumers is set; 0 means 24 hours
+	RevokeIssued     bool              `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -210,8 +212,8 @@ func (x *SetRotationRequest) GetRevokeIssued() bool {
 
 type GetRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`    // Required.
 	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"` // long poll: the call waits briefly until Rotation.revision differs from this value
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -272,7 +274,7 @@ type FollowRotationResponse struct {
 	state    protoimpl.MessageState   `protogen:"open.v1"`
 	Rotation *Rotation                `protobuf:"bytes,1,opt,name=rotation,proto3" json:"rotation,omitempty"`
 	History  *RotationHistoryResponse `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
-	// up to 1000 processes that use the secret; empty if the caller may not list them
+	// up to 1000 processes that use the secret; empty if the caller cannot list them
 	Consumers     []*FollowRotationResponse_Consumer `protobuf:"bytes,3,rep,name=consumers,proto3" json:"consumers,omitempty"`
 	MoreConsumers bool                               `protobuf:"varint,4,opt,name=more_consumers,json=moreConsumers,proto3" json:"more_consumers,omitempty"` // true if `consumers` is truncated; ListConsumers returns all of them
 	unknownFields protoimpl.UnknownFields
@@ -444,8 +446,8 @@ func (x *ListRotationsResponse) GetNext() string {
 
 type DeleteRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // Required.
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`    // Required.
 	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // delete even if a rotation is in progress; its new value is kept as an old version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -638,7 +640,7 @@ func (x *DryRunRotationResponse) GetGapMillis() int64 {
 
 type RotationFinding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // "ok", "warning", "fails", "not checked"
+	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of: ok, warning, fails, not checked.
 	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -689,24 +691,25 @@ func (x *RotationFinding) GetText() string {
 }
 
 type Rotation struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path             string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Target           string                 `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	Options          map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	EverySeconds     int64                  `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
-	Cron             string                 `protobuf:"bytes,6,opt,name=cron,proto3" json:"cron,omitempty"`
-	Zone             string                 `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
-	Window           string                 `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
-	GraceSeconds     int64                  `protobuf:"varint,9,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
-	WaitForConsumers bool                   `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
-	DeadlineSeconds  int64                  `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"`
-	RevokeIssued     bool                   `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
-	By               string                 `protobuf:"bytes,13,opt,name=by,proto3" json:"by,omitempty"`
-	CreatedUnix      int64                  `protobuf:"varint,14,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Paused           bool                   `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
-	NextRunUnix      int64                  `protobuf:"varint,16,opt,name=next_run_unix,json=nextRunUnix,proto3" json:"next_run_unix,omitempty"`
-	Revision         uint64                 `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// One of: generated, postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command.
+	Target           string            `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	Options          map[string]string `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	EverySeconds     int64             `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
+	Cron             string            `protobuf:"bytes,6,opt,name=cron,proto3" json:"cron,omitempty"`
+	Zone             string            `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
+	Window           string            `protobuf:"bytes,8,opt,name=window,proto3" json:"window,omitempty"`
+	GraceSeconds     int64             `protobuf:"varint,9,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
+	WaitForConsumers bool              `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
+	DeadlineSeconds  int64             `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"`
+	RevokeIssued     bool              `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
+	By               string            `protobuf:"bytes,13,opt,name=by,proto3" json:"by,omitempty"`
+	CreatedUnix      int64             `protobuf:"varint,14,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Paused           bool              `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
+	NextRunUnix      int64             `protobuf:"varint,16,opt,name=next_run_unix,json=nextRunUnix,proto3" json:"next_run_unix,omitempty"`
+	Revision         uint64            `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The principals that received the old value, followed by those that received the current value,
 	// with at most 102 entries per group. The List RPC omits this field and recipients_since_unix.
 	Recipients []*Recipient `protobuf:"bytes,31,rep,name=recipients,proto3" json:"recipients,omitempty"`
@@ -714,7 +717,7 @@ type Rotation struct {
 	// the list is complete.
 	RecipientsSinceUnix int64  `protobuf:"varint,32,opt,name=recipients_since_unix,json=recipientsSinceUnix,proto3" json:"recipients_since_unix,omitempty"`
 	Attempts            uint32 `protobuf:"varint,18,opt,name=attempts,proto3" json:"attempts,omitempty"` // number of rotation attempts started so far
-	// "idle", "requested", "staged", "applied", "verified", "promoted", "retiring", "abandoning"
+	// One of: idle, requested, staged, applied, verified, promoted, retiring, abandoning.
 	Stage        string `protobuf:"bytes,19,opt,name=stage,proto3" json:"stage,omitempty"`
 	Version      uint32 `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                         // secret version that the rotation in progress creates
 	OldVersion   uint32 `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"` // secret version that was current when the rotation began
@@ -1238,7 +1241,7 @@ type Attempt struct {
 	StartedUnix   int64                  `protobuf:"varint,4,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
 	PromotedUnix  int64                  `protobuf:"varint,5,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
 	EndedUnix     int64                  `protobuf:"varint,6,opt,name=ended_unix,json=endedUnix,proto3" json:"ended_unix,omitempty"`
-	Outcome       string                 `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"` // "finished", "abandoned", "dropped"
+	Outcome       string                 `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"` // One of: finished, abandoned, dropped.
 	Detail        string                 `protobuf:"bytes,8,opt,name=detail,proto3" json:"detail,omitempty"`
 	Failures      uint32                 `protobuf:"varint,9,opt,name=failures,proto3" json:"failures,omitempty"`
 	Requested     bool                   `protobuf:"varint,10,opt,name=requested,proto3" json:"requested,omitempty"`

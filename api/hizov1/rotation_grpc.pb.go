@@ -42,6 +42,7 @@ type RotationServiceClient interface {
 	// Set creates or updates the rotation settings of a secret. A rotation that is in progress
 	// continues with the new settings.
 	Set(ctx context.Context, in *SetRotationRequest, opts ...grpc.CallOption) (*Rotation, error)
+	// List lists the configured rotations.
 	List(ctx context.Context, in *ListRotationsRequest, opts ...grpc.CallOption) (*ListRotationsResponse, error)
 	// Get returns the state of a secret's rotation, and the registered processes (consumers) that
 	// still use an older version.
@@ -52,7 +53,7 @@ type RotationServiceClient interface {
 	Follow(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRotationResponse], error)
 	// Run starts rotating the secret immediately, regardless of the schedule.
 	Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
-	// Reset is like Run, but does not first verify that the secret's current value works on the
+	// Reset starts a rotation without first verifying that the secret's current value works on the
 	// target server. It fails while a rotation is in progress.
 	Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
@@ -60,10 +61,12 @@ type RotationServiceClient interface {
 	DryRun(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error)
 	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
+	// Resume resumes a paused rotation schedule.
 	Resume(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	// History lists the secret's recently finished rotation attempts, newest first. The audit log has
 	// all attempts.
 	History(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RotationHistoryResponse, error)
+	// Delete deletes the rotation settings of a secret.
 	Delete(ctx context.Context, in *DeleteRotationRequest, opts ...grpc.CallOption) (*DeleteRotationResponse, error)
 }
 
@@ -201,6 +204,7 @@ type RotationServiceServer interface {
 	// Set creates or updates the rotation settings of a secret. A rotation that is in progress
 	// continues with the new settings.
 	Set(context.Context, *SetRotationRequest) (*Rotation, error)
+	// List lists the configured rotations.
 	List(context.Context, *ListRotationsRequest) (*ListRotationsResponse, error)
 	// Get returns the state of a secret's rotation, and the registered processes (consumers) that
 	// still use an older version.
@@ -211,7 +215,7 @@ type RotationServiceServer interface {
 	Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error
 	// Run starts rotating the secret immediately, regardless of the schedule.
 	Run(context.Context, *RotationRequest) (*RunRotationResponse, error)
-	// Reset is like Run, but does not first verify that the secret's current value works on the
+	// Reset starts a rotation without first verifying that the secret's current value works on the
 	// target server. It fails while a rotation is in progress.
 	Reset(context.Context, *RotationRequest) (*RunRotationResponse, error)
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
@@ -219,10 +223,12 @@ type RotationServiceServer interface {
 	DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error)
 	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(context.Context, *RotationRequest) (*Rotation, error)
+	// Resume resumes a paused rotation schedule.
 	Resume(context.Context, *RotationRequest) (*Rotation, error)
 	// History lists the secret's recently finished rotation attempts, newest first. The audit log has
 	// all attempts.
 	History(context.Context, *RotationRequest) (*RotationHistoryResponse, error)
+	// Delete deletes the rotation settings of a secret.
 	Delete(context.Context, *DeleteRotationRequest) (*DeleteRotationResponse, error)
 	mustEmbedUnimplementedRotationServiceServer()
 }

@@ -26,8 +26,8 @@ const (
 
 type Sink struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Kind           string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                                                                 // Required.
+	Kind           string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`                                                                                 // Required. One of: file, syslog, relp, https, splunk, elastic, loki, otlp, s3.
 	Options        map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 32 options, 16 KiB in total; stored and returned unencrypted
 	Private        bool                   `protobuf:"varint,4,opt,name=private,proto3" json:"private,omitempty"`                                                                          // also send the encrypted part of each record: client address, reason and claims
 	Archive        bool                   `protobuf:"varint,5,opt,name=archive,proto3" json:"archive,omitempty"`                                                                          // nodes may prune audit records after reading them back from this sink
@@ -126,7 +126,7 @@ func (x *Sink) GetHasCredential() bool {
 
 type PutSinkRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
+	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`                                            // Required.
 	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`                                // at most 16 KiB; stored as ciphertext, and never shown
 	Now            bool                   `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`                                             // development clusters only: skip the confirmation and the delay
 	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // the credential as a string, so that JSON clients need not base64-encode it
@@ -194,8 +194,8 @@ func (x *PutSinkRequest) GetCredentialText() string {
 
 type DeleteSinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"` // development clusters only: skip the confirmation and the delay
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	Now           bool                   `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`  // development clusters only: skip the confirmation and the delay
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -398,7 +398,7 @@ func (x *SinkChange) GetInEffect() bool {
 
 type SinkChangeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,7 +478,7 @@ func (*CancelSinkChangeResponse) Descriptor() ([]byte, []int) {
 
 type TestSinkRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
+	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"` // Required.
 	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
 	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // the credential as a string, so that JSON clients need not base64-encode it
 	unknownFields  protoimpl.UnknownFields
@@ -582,7 +582,7 @@ func (x *TestSinkResponse) GetSequence() uint64 {
 
 type ResendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
 	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
 	To            *uint64                `protobuf:"varint,3,opt,name=to,proto3,oneof" json:"to,omitempty"` // the last record to send; defaults to the newest record
 	unknownFields protoimpl.UnknownFields

@@ -26,8 +26,8 @@ const (
 
 type SSOProvider struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	Url                    string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"` // the provider's issuer URL; must equal the iss claim of its ID tokens
-	ClientId               string                 `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	Url                    string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`                                                                          // Required. The provider's issuer URL; must equal the iss claim of its ID tokens.
+	ClientId               string                 `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`                                                // Required.
 	Ca                     []byte                 `protobuf:"bytes,3,opt,name=ca,proto3" json:"ca,omitempty"`                                                                            // CA certificates in PEM; if empty, the system's trust store is used
 	AllowLocal             bool                   `protobuf:"varint,4,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`                                         // the provider may have a loopback or link-local address
 	DeviceCode             bool                   `protobuf:"varint,5,opt,name=device_code,json=deviceCode,proto3" json:"device_code,omitempty"`                                         // enables device code logins (BeginDevice)
@@ -126,7 +126,7 @@ func (x *SSOProvider) GetDeviceCodeForEngineers() bool {
 
 type PutProviderRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Provider *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"`
+	Provider *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"` // Required.
 	// at most 1 KiB; empty for a public OAuth client; an empty value clears any stored secret
 	ClientSecret  string `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -452,7 +452,7 @@ func (x *ListAccountsResponse) GetNext() string {
 
 type UnbindRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -717,9 +717,9 @@ func (x *BeginBrowserResponse) GetTicket() string {
 
 type LoginBrowserRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	Code          string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"` // OAuth authorization code; empty if the provider returned an error
+	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"` // Required.
+	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`   // Required.
+	Code          string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`     // OAuth authorization code; empty if the provider returned an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -845,7 +845,7 @@ func (x *BeginDeviceResponse) GetExpiresUnix() int64 {
 
 type LoginDeviceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`                            // Required.
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // lifetime of the token; at most 8 hours
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

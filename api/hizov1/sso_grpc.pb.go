@@ -41,6 +41,7 @@ type SSOServiceClient interface {
 	// PutProvider sets the identity provider, after the leader has fetched its discovery document. It
 	// revokes all single sign-on tokens.
 	PutProvider(ctx context.Context, in *PutProviderRequest, opts ...grpc.CallOption) (*SSOProvider, error)
+	// GetProvider returns the identity provider's settings.
 	GetProvider(ctx context.Context, in *GetProviderRequest, opts ...grpc.CallOption) (*SSOProvider, error)
 	// DeleteProvider disables single sign-on and revokes its tokens.
 	DeleteProvider(ctx context.Context, in *DeleteProviderRequest, opts ...grpc.CallOption) (*DeleteProviderResponse, error)
@@ -179,6 +180,7 @@ type SSOServiceServer interface {
 	// PutProvider sets the identity provider, after the leader has fetched its discovery document. It
 	// revokes all single sign-on tokens.
 	PutProvider(context.Context, *PutProviderRequest) (*SSOProvider, error)
+	// GetProvider returns the identity provider's settings.
 	GetProvider(context.Context, *GetProviderRequest) (*SSOProvider, error)
 	// DeleteProvider disables single sign-on and revokes its tokens.
 	DeleteProvider(context.Context, *DeleteProviderRequest) (*DeleteProviderResponse, error)

@@ -157,8 +157,8 @@ func (x *WatchResponse) GetPosition() *WatchResponse_Position {
 
 type ConsumerUse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
 	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // version that the process uses; 0 if it uses none yet
 	// Why the process still uses this version, in at most 200 printable ASCII characters. The leader
 	// keeps up to 8 notes per consumer, until a later call replaces them. Repeat the notes in
@@ -228,10 +228,10 @@ func (x *ConsumerUse) GetNote() string {
 
 type RegisterConsumerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // chosen by the process
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Required. Chosen by the process.
 	// the consumer becomes stale after this long without a heartbeat; 0 means 300 seconds
 	TtlSeconds    int64          `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	Uses          []*ConsumerUse `protobuf:"bytes,3,rep,name=uses,proto3" json:"uses,omitempty"`
+	Uses          []*ConsumerUse `protobuf:"bytes,3,rep,name=uses,proto3" json:"uses,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -341,7 +341,7 @@ func (x *RegisterConsumerResponse) GetOutdated() bool {
 
 type AckConsumerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Required.
 	// may list only secrets that the consumer has registered; if empty, the call is just a heartbeat
 	Uses []*ConsumerUse `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`
 	// If true, the call is only a heartbeat. The notes in the `uses` field are stored, but its
@@ -448,7 +448,7 @@ func (x *AckConsumerResponse) GetExpiresUnixMs() int64 {
 
 type LeaveConsumerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Required.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -528,7 +528,7 @@ func (*LeaveConsumerResponse) Descriptor() ([]byte, []int) {
 
 type ListConsumersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`    // Required.
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`      // a secret's path, or empty
 	Prefix        bool                   `protobuf:"varint,3,opt,name=prefix,proto3" json:"prefix,omitempty"` // treat path as a prefix
 	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -656,7 +656,7 @@ func (x *ListConsumersResponse) GetNext() string {
 
 type WatchRequest_Filter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	// a secret's path, or a path prefix if the `prefix` field is true; an empty prefix matches the
 	// whole vault
 	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
@@ -717,12 +717,14 @@ func (x *WatchRequest_Filter) GetPrefix() bool {
 }
 
 type WatchResponse_Event struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // put, promoted, retired, deleted, undeleted, destroyed, rotation, lease-revoked, pipeline-changed
-	Vault         string                 `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0 if the event is not about a version
-	TimeUnixMs    int64                  `protobuf:"varint,5,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of: put, promoted, retired, deleted, undeleted, destroyed, rotation, lease-revoked,
+	// pipeline-changed.
+	Kind          string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Vault         string `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0 if the event is not about a version
+	TimeUnixMs    int64  `protobuf:"varint,5,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -42,7 +42,9 @@ type WatchServiceClient interface {
 	// AckConsumer reports that the process has switched versions. If the request's `uses` field is
 	// empty, the call is only a heartbeat.
 	AckConsumer(ctx context.Context, in *AckConsumerRequest, opts ...grpc.CallOption) (*AckConsumerResponse, error)
+	// LeaveConsumer unregisters a process.
 	LeaveConsumer(ctx context.Context, in *LeaveConsumerRequest, opts ...grpc.CallOption) (*LeaveConsumerResponse, error)
+	// ListConsumers lists which processes use which secret versions.
 	ListConsumers(ctx context.Context, in *ListConsumersRequest, opts ...grpc.CallOption) (*ListConsumersResponse, error)
 }
 
@@ -127,7 +129,9 @@ type WatchServiceServer interface {
 	// AckConsumer reports that the process has switched versions. If the request's `uses` field is
 	// empty, the call is only a heartbeat.
 	AckConsumer(context.Context, *AckConsumerRequest) (*AckConsumerResponse, error)
+	// LeaveConsumer unregisters a process.
 	LeaveConsumer(context.Context, *LeaveConsumerRequest) (*LeaveConsumerResponse, error)
+	// ListConsumers lists which processes use which secret versions.
 	ListConsumers(context.Context, *ListConsumersRequest) (*ListConsumersResponse, error)
 	mustEmbedUnimplementedWatchServiceServer()
 }

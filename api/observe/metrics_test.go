@@ -4,7 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/reference/metrics.md")
@@ -178,41 +179,32 @@ func labelNames(family *dto.MetricFamily) (names []string) {
 	return slices.Compact(names)
 }
 
-const docs = "../../docs/reference/metrics.md"
-
-// checkDocs checks that the table in docs/reference/metrics.md lists exactly the metrics that are served.
+// checkDocs checks that docs/reference/metrics.md lists exactly the metrics that are served, and the
+// alerts in deploy/prometheus.
 func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
-	var table strings.Builder
-	table.WriteString("| metric | type | labels | description |\n|---|---|---|---|\n")
-	for _, name := range slices.Sorted(maps.Keys(served)) {
-		if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") {
-			continue
+	var page strings.Builder
+	for _, kind := range []string{"Gauge", "Counter", "Histogram"} {
+		fmt.Fprintf(&page, "\n## %ss\n\n", kind)
+		for _, name := range slices.Sorted(maps.Keys(served)) {
+			f := served[name]
+			if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") ||
+				!strings.EqualFold(f.GetType().String(), kind) {
+				continue
+			}
+			if labels := labelNames(f); len(labels) > 0 {
+				name += "{" + strings.Join(labels, ",") + "}"
+			}
+			fmt.Fprintf(&page, "- `%s`: %s\n", name, f.GetHelp())
 		}
-		f := served[name]
-		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", name, strings.ToLower(f.GetType().String()),
-			strings.Join(labelNames(f), ", "), f.GetHelp())
 	}
-	text, err := os.ReadFile(docs)
-	if err != nil {
-		t.Fatal(err)
+	page.WriteString("\n## Alerts\n\nThese rules are in `deploy/prometheus/alerts.yaml`, which also says how to respond.\n\n")
+	template := regexp.MustCompile(`\{\{ \$(?:labels\.)?(\w+).*?\}\}`)
+	for _, r := range alertRules(t) {
+		summary := template.ReplaceAllString(r.Annotations["summary"], "`$$$1`")
+		fmt.Fprintf(&page, "- `%s` (%s): %s.\n", r.Alert, r.Labels["severity"], summary)
 	}
-	const begin, end = "<!-- metrics -->\n", "<!-- end of metrics -->"
-	head, rest, ok := strings.Cut(string(text), begin)
-	old, tail, ok2 := strings.Cut(rest, end)
-	if !ok || !ok2 {
-		t.Fatalf("%s has no markers for the table", docs)
-	}
-	if old == table.String() {
-		return
-	}
-	if !*update {
-		t.Fatalf("%s differs from the served metrics; run: go test ./api/observe -run TestMetricsOfACluster -update",
-			docs)
-	}
-	if err := os.WriteFile(docs, []byte(head+begin+table.String()+end+tail), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	testenv.CheckPage(t, "../../docs/reference/metrics.md", page.String(), *update)
 }
 
 // Metrics are served before the node has opened, and while it is closing.

@@ -21,40 +21,45 @@ const (
 	dashboard = "../../deploy/grafana/hizo.json"
 )
 
+type alertRule struct {
+	Alert, Expr string
+	Labels      map[string]string
+	Annotations map[string]string
+}
+
+func alertRules(t *testing.T) (rules []alertRule) {
+	t.Helper()
+	text, err := os.ReadFile(alerts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var file struct{ Groups []struct{ Rules []alertRule } }
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		t.Fatal(err)
+	}
+	for _, g := range file.Groups {
+		rules = append(rules, g.Rules...)
+	}
+	return rules
+}
+
 // expressions returns the PromQL expressions of the alert rules and the dashboard, keyed by their
 // location.
 func expressions(t *testing.T) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
-	text, err := os.ReadFile(alerts)
+	for _, r := range alertRules(t) {
+		if out[r.Alert] != "" || r.Expr == "" {
+			t.Errorf("alert %q is there twice, or empty", r.Alert)
+		}
+		if !slices.Contains([]string{"critical", "warning", "info"}, r.Labels["severity"]) ||
+			r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
+			t.Errorf("alert %q does not say how bad it is, what, and what to do", r.Alert)
+		}
+		out[r.Alert] = r.Expr
+	}
+	text, err := os.ReadFile(dashboard)
 	if err != nil {
-		t.Fatal(err)
-	}
-	var rules struct {
-		Groups []struct {
-			Rules []struct {
-				Alert, Expr string
-				Labels      map[string]string
-				Annotations map[string]string
-			}
-		}
-	}
-	if err := yaml.Unmarshal(text, &rules); err != nil {
-		t.Fatal(err)
-	}
-	for _, g := range rules.Groups {
-		for _, r := range g.Rules {
-			if out[r.Alert] != "" || r.Expr == "" {
-				t.Errorf("alert %q is there twice, or empty", r.Alert)
-			}
-			if !slices.Contains([]string{"critical", "warning", "info"}, r.Labels["severity"]) ||
-				r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
-				t.Errorf("alert %q does not say how bad it is, what, and what to do", r.Alert)
-			}
-			out[r.Alert] = r.Expr
-		}
-	}
-	if text, err = os.ReadFile(dashboard); err != nil {
 		t.Fatal(err)
 	}
 	var board struct {

@@ -59,7 +59,7 @@ func toVaultError(err error) *wire.Error {
 	case reason == hizov1.ReasonNotLeader:
 		e.Status, e.Message = http.StatusServiceUnavailable, "the cluster has no leader at the moment: try again"
 		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
-			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
+			e.Message = "this node is not the leader: try again, or use the leader at https://" + leader
 		}
 	// Clients retry after a 503. That is safe here, because only reads and logins reach this case.
 	// For writes, the `mutate` function has already replaced the error.

@@ -6,8 +6,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples lists the example command lines that --help and docs/reference/cli.md show. Every command has an
-// entry. TestHelpExamplesRun_Slow runs the examples in this order, both as written and with --json.
+// examples lists the example command lines that --help and the CLI reference show. Every command
+// has an entry. TestHelpExamplesRun_Slow runs them in this order, both as written and with --json.
 var examples = []struct {
 	command string
 	lines   []string

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
@@ -9,79 +8,36 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/cmd/internal/pagetest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// The command reference in the manual must match the program's grammar.
+// The CLI reference must match the program's grammar.
 func TestManual(t *testing.T) {
-	const path, marker = "../../docs/reference/cli.md", "-run TestManual -update -->\n"
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	head, reference, ok := strings.Cut(string(b), marker)
-	if !ok {
-		t.Fatalf("%s lost its marker %q", path, marker)
-	}
 	parser, err := newParser(&grammar{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	var want strings.Builder
-	want.WriteString("\n## Every command\n")
-	describeNode(&want, parser.Model.Node)
-	if reference == want.String() {
-		return
+	pages := pagetest.Reference(parser.Model.Node, func(command *kong.Node) string {
+		if command.Group.Key == "other" {
+			return "cli.md"
+		}
+		return "cli-" + command.Group.Key + ".md"
+	})
+	for name, text := range pages {
+		testenv.CheckPage(t, "../../docs/reference/"+name, text, *update)
 	}
-	if !*update {
-		t.Fatalf("%s is not what the program says: run this test with -update", path)
-	}
-	if err := os.WriteFile(path, []byte(head+marker+want.String()), 0o644); err != nil {
+	introduction, err := os.ReadFile("../../docs/reference/cli.md")
+	if err != nil {
 		t.Fatal(err)
 	}
-}
-
-func describeNode(b *strings.Builder, n *kong.Node) {
-	if n.Leaf() && !n.Hidden {
-		fmt.Fprintf(b, "\n### `%s`\n\n%s\n", strings.TrimSpace(n.FullPath()+" "+positionals(n)), n.Help)
-		var rows []string
-		for _, p := range n.Positional {
-			rows = append(rows, fmt.Sprintf("| `%s` | %s |", p.Name, cell(p.Help)))
-		}
-		for _, f := range n.Flags {
-			rows = append(rows, fmt.Sprintf("| `%s` | %s |", flagText(f), cell(f.Help)))
-		}
-		if len(rows) > 0 {
-			fmt.Fprintf(b, "\n| | |\n|---|---|\n%s\n", strings.Join(rows, "\n"))
-		}
-		if lines := examplesOf(n); lines != nil {
-			fmt.Fprintf(b, "\n```\n%s\n```\n", strings.Join(lines, "\n"))
+	for _, f := range parser.Model.Flags {
+		if !f.Hidden && !strings.Contains(string(introduction), "--"+f.Name) {
+			t.Errorf("cli.md does not describe the global flag --%s", f.Name)
 		}
 	}
-	for _, c := range n.Children {
-		describeNode(b, c)
-	}
 }
-
-func positionals(n *kong.Node) string {
-	var words []string
-	for _, p := range n.Positional {
-		words = append(words, p.Summary())
-	}
-	return strings.Join(words, " ")
-}
-
-func flagText(f *kong.Flag) string {
-	text := "--" + f.Name
-	if f.Short != 0 {
-		text = "-" + string(f.Short) + ", " + text
-	}
-	if !f.IsBool() {
-		text += "=" + f.FormatPlaceHolder()
-	}
-	return text
-}
-
-func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
 
 // Every help example must parse and must belong to an existing command.
 func TestExamples(t *testing.T) {

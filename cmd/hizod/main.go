@@ -24,14 +24,14 @@ type cli struct {
 	Check  checkCmd  `cmd:"" group:"run" help:"Validate a configuration file without starting the node."`
 	Health healthCmd `cmd:"" group:"run" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exits with 1 if not."`
 
-	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
+	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a cluster from a backup. The cluster starts with only this node, which must be stopped."`
 	Recover recoverCmd `cmd:"" group:"recovery" help:"Continue with the remaining nodes after quorum is permanently lost. Without --confirm, it changes nothing."`
 
 	Identity   identityCmd   `cmd:"" group:"setup" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Generates the key if there is none."`
 	TPM        tpmCmd        `cmd:"" group:"setup" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
-	Softhsm    softhsmCmd    `cmd:"" group:"setup" help:"Create a SoftHSM2 token, a software stand-in for an HSM, unless it exists."`
+	Softhsm    softhsmCmd    `cmd:"" group:"setup" help:"Create a SoftHSM2 token, which emulates an HSM, unless it exists."`
 	WebRequest webRequestCmd `cmd:"" group:"setup" help:"Print the certificate signing request for this node's web UI. Generates the key if there is none."`
-	Pgbouncer  pgbouncerCmd  `cmd:"" group:"setup" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
+	Pgbouncer  pgbouncerCmd  `cmd:"" group:"setup" help:"Run next to PgBouncer, and update its auth_file when a rotation changes a password."`
 
 	Man     about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
 	JSON    bool         `name:"json" help:"Print the result as JSON. Commands that keep running log as JSON."`

@@ -26,7 +26,7 @@ import (
 // PgBouncer's auth_file when Hizo rotates a database password. The server needs no local Hizo node
 // and no Hizo login. It is safe to kill at any time.
 type pgbouncerCmd struct {
-	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
+	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Listen address, which the rotation's auth_file_at option must reach (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
 	PidFile  string   `required:"" placeholder:"FILE" help:"PgBouncer's pidfile."`
 	Roles    []string `required:"" placeholder:"ROLE" help:"The roles whose lines can be changed."`

@@ -29,7 +29,7 @@ type recoverCmd struct {
 	Abandon []string `placeholder:"NODE" help:"A node that is permanently lost; repeat for each. It is removed from the cluster and must never start with its old disk again."`
 	By      string   `placeholder:"NAME" help:"Your name, for the audit log."`
 	Reason  string   `placeholder:"TEXT" help:"Reason for the recovery, for the audit log."`
-	Confirm string   `placeholder:"CODE" help:"Carry out the plan that this command printed with this code."`
+	Confirm string   `placeholder:"CODE" help:"Execute the plan that this command printed with this code."`
 }
 
 // Run prints the node's state or a recovery plan. It makes changes only with --confirm.

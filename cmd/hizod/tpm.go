@@ -17,7 +17,7 @@ type tpmCmd struct {
 
 	Prepare   tpmPrepareCmd   `cmd:"" default:"1" help:"Generate this node's keys in the machine's TPM, unless they exist. \"hizod tpm\" does the same."`
 	BootState tpmBootStateCmd `cmd:"" help:"Print this machine's boot state, for \"hizod tpm approve\"."`
-	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state, so that nodes start in it. Needs no TPM and no configuration."`
+	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state, so that nodes can start in it. Needs no TPM and no configuration."`
 	Remove    tpmRemoveCmd    `cmd:"" help:"Permanently delete this node's keys from the TPM. Without --confirm, it changes nothing."`
 }
 

@@ -81,7 +81,9 @@ CHANGES
 }
 
 put hizo 755 /usr/bin/hizo "$bin/hizo"
-put hizo 644 /usr/share/doc/hizo/cli.md docs/reference/cli.md
+for page in docs/reference/cli*.md; do
+  put hizo 644 "/usr/share/doc/hizo/${page##*/}" "$page"
+done
 copyright hizo
 control hizo "" "secrets for machine-learning pipelines, client" <<'TEXT'
 The command line of Hizo, a replicated secrets cluster: it keeps and reads secrets, administrates a cluster, and hands

@@ -29,7 +29,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Leadership keeps moving'
+          summary: 'The leader changes frequently'
           description: 'Usually a slow disk (hizo_log_append_duration_seconds), a slow network, or too little CPU.'
       - alert: HizoSealed
         expr: 'hizo_sealed == 1 and hizo_initialized == 1 and hizo_sealed_manually == 0'
@@ -57,7 +57,7 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: 'Key holders let a new SecurityEngineer in'
+          summary: 'Key holders approved a new SecurityEngineer'
           description: 'If nobody knows why: hizo audit search --action access.enroll, and hizo role list.'
       - alert: HizoBehind
         expr: 'hizo_lag_seconds > 30'
@@ -71,14 +71,14 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} is short of disk and does not lead'
-          description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, only administrators are served: docs/operate/outages.md.'
+          summary: '{{ $labels.instance }} is low on disk space and cannot be the leader'
+          description: 'Free up space on the file system of data_dir. The node then recovers automatically. If all voters are low on space, only administrators are served (docs/operate/outages.md).'
       - alert: HizoDiskFillingUp
         expr: 'predict_linear(hizo_disk_free_bytes[6h], 24 * 3600) < hizo_disk_reserve_bytes'
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} will be short of disk within a day'
+          summary: '{{ $labels.instance }} will run low on disk space within a day'
           description: 'Give the file system more room, or see what takes it: hizo_state_disk_bytes, hizo_log_bytes, hizo_snapshot_bytes.'
       - alert: HizoSealUnhealthy
         expr: 'hizo_seal_healthy == 0'
@@ -106,14 +106,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The clock of {{ $labels.instance }} is {{ $value }} s off the others'''
+          summary: 'The clock of {{ $labels.instance }} is {{ $value }} s off'
           description: 'Fix its time synchronization: a leader that is more than 2 s off transfers leadership.'
       - alert: HizoCommitsSlow
         expr: 'histogram_quantile(0.99, sum by (le, job) (rate(hizo_commit_duration_seconds_bucket[5m]))) > 0.5'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'One commit in a hundred takes more than {{ $value }} s'
+          summary: 'The 99th percentile of commit latency is {{ $value }} s'
           description: 'Compare hizo_log_append_duration_seconds of the nodes, and their CPU usage.'
       - alert: HizoDiskSlow
         expr: 'histogram_quantile(0.99, sum by (le, job, instance) (rate(hizo_log_append_duration_seconds_bucket[5m]))) > 0.25'
@@ -135,7 +135,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The audit log grows without signed checkpoints'
-          description: 'A majority of the members has to sign. A node that refuses to sign says why in its log: its state may have been rolled back.'
+          description: 'A majority of the members must sign. A node that does not sign logs the reason: its state may have been rolled back.'
       - alert: HizoForgedRecords
         expr: 'increase(hizo_forged_records_total[1h]) > 0'
         for: 0m
@@ -148,14 +148,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} logins a second fail'
+          summary: '{{ $value }} logins per second are failing'
           description: 'An attacker is guessing passwords, or a job has an old credential: hizo audit search --action login --decision failed.'
       - alert: HizoDenials
         expr: 'sum by (job, action) (rate(hizo_denials_total[5m])) > 1'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} attempts a second at {{ $labels.action }} are denied'
+          summary: '{{ $value }} {{ $labels.action }} requests per second are denied'
           description: 'hizo audit search --decision denied says who.'
       - alert: HizoRotationsOverdue
         expr: 'max by (job) (hizo_rotations{state="overdue"}) > 0'
@@ -190,14 +190,14 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'Backups fail at {{ $labels.instance }}'
+          summary: 'Backups are failing on {{ $labels.instance }}'
           description: 'Its log says why. It retries with a backoff from one minute to one hour.'
       - alert: HizoAuditSinkFails
         expr: 'max by (job) (hizo_audit_sinks_failing) > 0'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'An audit sink fails'
+          summary: 'An audit sink is failing'
           description: 'hizo audit sink status says which and why. It catches up when its receiver is back.'
       - alert: HizoAuditSinkBehind
         expr: 'min by (job) (hizo_audit_sink_lag_seconds) > 2 * 3600'
@@ -225,14 +225,14 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'A voter has no share of the current deal'
+          summary: 'A voter has no current share of the root key'
           description: 'Unsealing by quorum has one node less to rely on: hizo cluster members.'
       - alert: HizoMemberUnapproved
         expr: 'max by (job) (hizo_members{state="unapproved"}) > 0'
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: 'A node waits for approval'
+          summary: 'A node is waiting for approval'
           description: 'hizo cluster members; then approve or remove it.'
       - alert: HizoMemberQuarantined
         expr: 'max by (job) (hizo_members{state="quarantined"}) > 0'
@@ -246,7 +246,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate of {{ $labels.instance }} should have been renewed'
+          summary: 'The certificate of {{ $labels.instance }} was not renewed in time'
           description: 'It is valid for two years and is renewed after one. The leader''s log says why that failed.'
       - alert: HizoCAExpires
         expr: 'min by (job) (hizo_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 365 * 86400'
@@ -260,7 +260,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} keeps {{ $value | humanizePercentage }} of the log that it may keep for a member that is behind'
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its log limit for lagging members'
           description: 'Above the limit, that member is sent the whole state again. hizo cluster members names it. Repair or remove it, or raise raft.catch_up_mib.'
       - alert: HizoSnapshotsMissing
         expr: 'hizo_log_bytes_after_snapshot > 512 * 1024 * 1024'

@@ -39,7 +39,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: Key holders let a new SecurityEngineer in
+              summary: Key holders approved a new SecurityEngineer
               description: "If nobody knows why: hizo audit search --action access.enroll, and hizo role list."
       - {eval_time: 40h, alertname: HizoBreakGlassUsed, exp_alerts: []}
   - name: an audit sink fails
@@ -53,7 +53,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hizo}
             exp_annotations:
-              summary: An audit sink fails
+              summary: An audit sink is failing
               description: "hizo audit sink status says which and why. It catches up when its receiver is back."
   - name: an audit sink is more than two hours behind
     interval: 30m

@@ -58,14 +58,14 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: The audit log grows without signed checkpoints
-              description: 'A majority of the members has to sign. A node that refuses to sign says why in its log: its state may have been rolled back.'
+              description: 'A majority of the members must sign. A node that does not sign logs the reason: its state may have been rolled back.'
       - eval_time: 15m
         alertname: HizoDiskLow
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo, instance: n2}
             exp_annotations:
-              summary: n2 is short of disk and does not lead
-              description: Free space where data_dir lies; the node goes on by itself. When every voter is short, nothing is written.
+              summary: n2 is low on disk space and cannot be the leader
+              description: Free up space on the file system of data_dir. The node then recovers automatically. If all voters are low on space, only administrators are served (docs/operate/outages.md).
   - name: nobody is left
     interval: 15s
     input_series:
@@ -137,7 +137,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hizo, instance: n1}
             exp_annotations:
-              summary: 'n1 keeps 80% of the log that it may keep for a member that is behind'
+              summary: 'n1 uses 80% of its log limit for lagging members'
               description: 'Above the limit, that member is sent the whole state again. hizo cluster members names it. Repair or remove it, or raise raft.catch_up_mib.'
   - name: one seal fails, and then all
     interval: 15s

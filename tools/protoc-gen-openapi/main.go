@@ -1,12 +1,19 @@
 // Command protoc-gen-openapi is a protoc plugin that generates openapi.json (OpenAPI 3.1). That
 // file describes the hizo.v1 services as they are served over the Connect protocol. The parts that
 // no .proto file defines come from base.json.
+//
+// The comment of a field can contain marks:
+//   - "Required." at its start puts the field into the schema's `required` list.
+//   - "One of: a, b." sets the `enum` of a string, or of the strings in a list.
+//   - "Empty or one of: a, b." does the same, and also allows the empty string.
 package main
 
 import (
 	_ "embed"
 	"encoding/json"
 	"fmt"
+	"math"
+	"regexp"
 	"strings"
 
 	"google.golang.org/protobuf/compiler/protogen"
@@ -52,11 +59,16 @@ func main() {
 
 func ref(name string) object { return object{"$ref": "#/components/" + name} }
 
+// commentText returns the comments of a declaration as one line.
+func commentText(c protogen.CommentSet) string {
+	return strings.Join(strings.Fields(string(c.Leading+" "+c.Trailing)), " ")
+}
+
 // withDescription sets the description of the OpenAPI object o from the comments in the .proto
 // file.
 func withDescription(o object, c protogen.CommentSet) object {
-	if words := strings.Fields(string(c.Leading + " " + c.Trailing)); len(words) > 0 {
-		o["description"] = strings.Join(words, " ")
+	if text := commentText(c); text != "" {
+		o["description"] = text
 	}
 	return o
 }
@@ -65,7 +77,7 @@ func (g generator) operation(m *protogen.Method) object {
 	media, response := "application/json", "The response."
 	if m.Desc.IsStreamingServer() {
 		media, response = "application/connect+json",
-			"A stream of the Connect protocol. Five bytes stand before each message, also before the request."
+			"A stream of the Connect protocol. Each message, including the request, has a five-byte prefix."
 	}
 	content := func(m *protogen.Message) object { return object{media: object{"schema": g.message(m)}} }
 	op := object{
@@ -89,8 +101,15 @@ func (g generator) message(m *protogen.Message) object {
 		g.schemas[name] = withDescription(object{
 			"type": "object", "properties": properties, "additionalProperties": false,
 		}, m.Comments)
+		var required []string
 		for _, f := range m.Fields {
 			properties[f.Desc.JSONName()] = withDescription(g.field(f), f.Comments)
+			if strings.HasPrefix(commentText(f.Comments), "Required.") {
+				required = append(required, f.Desc.JSONName())
+			}
+		}
+		if required != nil {
+			g.schemas[name].(object)["required"] = required
 		}
 	}
 	return ref("schemas/" + name)
@@ -106,6 +125,8 @@ func (g generator) field(f *protogen.Field) object {
 	return g.value(f)
 }
 
+var enumMark = regexp.MustCompile(`(One|Empty or one) of: (.+?)\.(?: |$)`)
+
 // value returns the schema of a field's value, following
 // https://protobuf.dev/programming-guides/json/.
 func (g generator) value(f *protogen.Field) object {
@@ -115,13 +136,25 @@ func (g generator) value(f *protogen.Field) object {
 	case protoreflect.BoolKind:
 		return object{"type": "boolean"}
 	case protoreflect.StringKind:
-		return object{"type": "string"}
+		mark := enumMark.FindStringSubmatch(commentText(f.Comments))
+		if mark == nil {
+			return object{"type": "string"}
+		}
+		values := strings.Split(mark[2], ", ")
+		if mark[1] != "One" {
+			values = append(values, "")
+		}
+		return object{"type": "string", "enum": values}
 	case protoreflect.BytesKind:
 		return object{"type": "string", "contentEncoding": "base64"}
-	case protoreflect.Int32Kind, protoreflect.Uint32Kind:
-		return object{"type": "integer", "format": kind.String()}
-	case protoreflect.Int64Kind, protoreflect.Uint64Kind:
-		return object{"type": []string{"string", "integer"}, "format": kind.String()}
+	case protoreflect.Int32Kind:
+		return object{"type": "integer", "format": "int32"}
+	case protoreflect.Uint32Kind:
+		return object{"type": "integer", "format": "uint32", "minimum": 0, "maximum": uint32(math.MaxUint32)}
+	case protoreflect.Int64Kind:
+		return object{"type": []string{"string", "integer"}, "format": "int64", "pattern": "^-?[0-9]+$"}
+	case protoreflect.Uint64Kind:
+		return object{"type": []string{"string", "integer"}, "format": "uint64", "minimum": 0, "pattern": "^[0-9]+$"}
 	}
 	g.Error(fmt.Errorf("%s: add the type %s to tools/protoc-gen-openapi", f.Desc.FullName(), f.Desc.Kind()))
 	return object{}

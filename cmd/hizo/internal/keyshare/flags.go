@@ -12,8 +12,8 @@ import (
 // Flags are the flags that locate the key holders' unseal shares.
 type Flags struct {
 	File      []string `arg:"" optional:"" type:"path" help:"Files with one share each, as with --share-file."`
-	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: ask, or read standard input)."`
-	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that opens an encrypted share."`
+	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: prompt, or read standard input)."`
+	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that decrypts an encrypted share."`
 }
 
 // ReadShares reads and decrypts the shares. On error it also returns the shares read so far, so

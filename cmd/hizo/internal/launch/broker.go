@@ -12,8 +12,8 @@ import (
 
 // BrokerFlags are the flags of commands that run the credential proxy for jobs.
 type BrokerFlags struct {
-	Untrusted bool          `help:"Refuse to start if a job could read what hizo logs in with, or the memory of hizo."`
-	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
+	Untrusted bool          `help:"Fail if a job could read the login credential or the memory of hizo."`
+	Drain     time.Duration `placeholder:"DURATION" help:"Delay after a rotation before upstream connections that use the old value are closed, each once it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 
 // NewBroker returns a credential proxy (a broker) and a function that closes it. The `under`

@@ -10,14 +10,12 @@ import (
 // Audit restricts the destinations (sinks) to which this node may send the audit log. All nodes
 // need the same settings, because any node can become the leader, which sends the log.
 type Audit struct {
-	// SinkAllow lists networks that audit sinks may connect to although they are blocked by
-	// default. See Rotation.WebhookAllow for the blocked networks.
+	// Blocked networks that sinks can connect to anyway, as for `rotation.webhook_allow`.
 	SinkAllow []string `yaml:"sink_allow"`
-	// SinkDirectories are the directories below which sinks may write files. If the list is empty,
-	// file sinks are disabled.
+	// Absolute directories in which file sinks can write. Default: file sinks are disabled.
 	SinkDirectories []string `yaml:"sink_directories"`
-	// ArchiveBuckets lists the buckets that may be used as an audit archive, as
-	// https://HOST[:PORT]/BUCKET. A development cluster allows any bucket.
+	// Buckets that can serve as the audit archive, as `https://HOST[:PORT]/BUCKET`. Development
+	// clusters allow any bucket.
 	ArchiveBuckets []string `yaml:"archive_buckets"`
 }
 

@@ -12,30 +12,41 @@ import (
 // Backup configures the destination, schedule and retention of backups. Backups run on the leader,
 // so all nodes need the same settings.
 type Backup struct {
-	Directory string `yaml:"directory"` // absolute path of an existing directory
-	S3        *S3    `yaml:"s3"`
+	// Absolute path of an existing directory. Set either this or `s3`.
+	Directory string `yaml:"directory"`
+	// An S3-compatible bucket for backups.
+	S3 *S3 `yaml:"s3"`
 
-	// Every is the interval between backups. If neither Every nor Cron is set, backups run only on
-	// request.
-	Every    time.Duration `yaml:"every"`
-	Cron     string        `yaml:"cron"`
-	TimeZone string        `yaml:"time_zone"` // time zone for Cron; default UTC
+	// Interval between backups. Without this or `cron`, backups run only on request.
+	Every time.Duration `yaml:"every"`
+	// Schedule in crontab format.
+	Cron string `yaml:"cron"`
+	// Time zone of `cron`. Default: UTC.
+	TimeZone string `yaml:"time_zone"`
 
-	// A backup is deleted when it is older than KeepFor and at least Keep newer backups exist. If
-	// neither is set, backups are never deleted.
-	Keep    int           `yaml:"keep"`
+	// Minimum number of backups to keep. Without this or `keep_for`, backups are never deleted.
+	Keep int `yaml:"keep"`
+	// Minimum age at which a backup is deleted.
 	KeepFor time.Duration `yaml:"keep_for"`
 }
 
 // S3 is a bucket of an S3-compatible store.
 type S3 struct {
-	Endpoint        string `yaml:"endpoint"` // https://HOST[:PORT]
-	Region          string `yaml:"region"`
-	Bucket          string `yaml:"bucket"`
-	Prefix          string `yaml:"prefix"`
-	CredentialsFile string `yaml:"credentials_file"` // an AWS shared credentials file with mode 0600
-	CAFile          string `yaml:"ca_file"`
-	HostStyle       bool   `yaml:"host_style"` // address the bucket as BUCKET.HOST instead of HOST/BUCKET
+	// Required. The server, as `https://HOST[:PORT]`.
+	Endpoint string `yaml:"endpoint"`
+	// Region of the bucket.
+	Region string `yaml:"region"`
+	// Required. Name of the bucket.
+	Bucket string `yaml:"bucket"`
+	// Prefix of the object names.
+	Prefix string `yaml:"prefix"`
+	// Required. AWS shared credentials file with mode 0600. Can start with
+	// `$CREDENTIALS_DIRECTORY/`.
+	CredentialsFile string `yaml:"credentials_file"`
+	// CA of the server. Default: the system's CAs.
+	CAFile string `yaml:"ca_file"`
+	// Addresses the bucket as BUCKET.HOST instead of HOST/BUCKET.
+	HostStyle bool `yaml:"host_style"`
 }
 
 // Schedule returns when backups run. It is zero if they run only on request.

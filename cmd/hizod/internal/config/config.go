@@ -1,5 +1,5 @@
-// Package config reads and validates the YAML configuration file of a node. docs/reference/configuration.md
-// describes every key.
+// Package config reads and validates the YAML configuration file of a node.
+// docs/reference/configuration.md is generated from the field comments, so they address operators.
 package config
 
 import (
@@ -30,32 +30,46 @@ const rejectionFile = "pin-rejected"
 // Config is the configuration file of a node. It holds no secrets, only the paths of the files with
 // the HSM's PIN and the join token.
 type Config struct {
-	Node string `yaml:"node"` // this node's name, unique in the cluster; it never changes
-	// directory for the Raft log, state, snapshots and key shares; mode 0700
-	DataDir string  `yaml:"data_dir"`
-	Peers   Peers   `yaml:"peers"`   // port for Raft and other RPCs between nodes
-	Clients Clients `yaml:"clients"` // port for the gRPC API
-	Gossip  Gossip  `yaml:"gossip"`  // optional; used only to discover the addresses of other nodes
-	Seal    Seal    `yaml:"seal"`
-	// Join makes the node join an existing cluster. If Join is nil, the node waits for `hizo
-	// cluster init` instead.
-	Join     *Join    `yaml:"join"`
-	Raft     Raft     `yaml:"raft"`
-	Log      Log      `yaml:"log"`
+	// Required. Name of this node, unique in the cluster. It cannot be changed.
+	Node string `yaml:"node"`
+	// Required. Directory for the Raft log, state, snapshots and key shares, with mode 0700.
+	DataDir string `yaml:"data_dir"`
+	// Port for Raft and other traffic between nodes. Allow only nodes to reach it.
+	Peers Peers `yaml:"peers"`
+	// Port for the gRPC and HTTP API.
+	Clients Clients `yaml:"clients"`
+	// Optional port (TCP and UDP) for discovering the addresses of other nodes.
+	Gossip Gossip `yaml:"gossip"`
+	// Where the node keeps its keys: in a TPM, an HSM or a file.
+	Seal Seal `yaml:"seal"`
+	// Joins an existing cluster. Omit this section on the first node, which waits for `hizo cluster
+	// init`.
+	Join *Join `yaml:"join"`
+	// Elections, snapshots and log retention.
+	Raft Raft `yaml:"raft"`
+	// The server log, which is written to standard error.
+	Log Log `yaml:"log"`
+	// Programs and networks that secret rotations can use. Use the same settings on all nodes.
 	Rotation Rotation `yaml:"rotation"`
-	Disk     Disk     `yaml:"disk"`
-	Backup   Backup   `yaml:"backup"`
-	Audit    Audit    `yaml:"audit"`
-	Observe  Observe  `yaml:"observe"` // optional; health probes and metrics
+	// Protection against a full disk.
+	Disk Disk `yaml:"disk"`
+	// Destination, schedule and retention of backups. Use the same settings on all nodes.
+	Backup Backup `yaml:"backup"`
+	// Destinations that audit sinks can use. Use the same settings on all nodes.
+	Audit Audit `yaml:"audit"`
+	// Health probes, metrics and traces.
+	Observe Observe `yaml:"observe"`
 
-	VaultAPI *VaultAPI `yaml:"vault_api"` // nil disables the Vault-compatible API
-	Web      *Web      `yaml:"web"`       // nil disables the web UI
+	// Enables the Vault-compatible API. Set it on all nodes.
+	VaultAPI *VaultAPI `yaml:"vault_api"`
+	// Enables the web UI. Set it on all nodes.
+	Web *Web `yaml:"web"`
 
-	// Development permanently marks the node's data as belonging to a development cluster. `hizod
-	// server` rejects marked data unless Development is set. `hizod dev` sets this field.
+	// Permanently marks the data as that of a development cluster. `hizod dev` sets it. Without it,
+	// `hizod server` rejects marked data.
 	Development bool `yaml:"development"`
-	// MemoryLock keeps the process out of swap (mlockall). It requires CAP_IPC_LOCK or a raised
-	// RLIMIT_MEMLOCK.
+	// Keeps the process out of swap (mlockall). Requires `CAP_IPC_LOCK` or a raised
+	// `RLIMIT_MEMLOCK`.
 	MemoryLock bool `yaml:"memory_lock"`
 
 	Clock func() time.Time `yaml:"-"` // defaults to time.Now; tests replace it to create data in the past
@@ -63,32 +77,38 @@ type Config struct {
 
 // Peers configures the port on which other nodes connect.
 type Peers struct {
-	Listen    string `yaml:"listen"`
-	Advertise string `yaml:"advertise"` // address at which other nodes reach this one; default: Listen
-	// Seeds are fallback addresses for finding members that are not at their last known address,
-	// for example after all nodes restart with new addresses. A DNS name may resolve to several
-	// nodes.
+	// Required. Listen address, as HOST:PORT.
+	Listen string `yaml:"listen"`
+	// Address at which other nodes reach this one. Default: `peers.listen`.
+	Advertise string `yaml:"advertise"`
+	// Fallback addresses for finding members whose address has changed. A DNS name can resolve to
+	// several nodes.
 	Seeds []string `yaml:"seeds"`
 }
 
 // Clients configures the port on which clients connect.
 type Clients struct {
-	Listen    string `yaml:"listen"`
+	// Required. Listen address, as HOST:PORT.
+	Listen string `yaml:"listen"`
+	// Address at which clients reach this node. Default: `clients.listen`.
 	Advertise string `yaml:"advertise"`
-	// Splice makes a follower forward client connections to the leader, without decrypting them. It
-	// is for clients that can reach only one node.
+	// Makes a follower forward client connections to the leader without decrypting them. Use it
+	// behind a load balancer.
 	Splice bool `yaml:"splice"`
-	// Names are the DNS names and IP addresses that HTTP clients use to reach the nodes. The leader
-	// puts its own list into every node's TLS certificate, so all nodes need the same list.
-	Names  []string `yaml:"names"`
-	Logins Logins   `yaml:"logins"`
+	// DNS names and IP addresses for the TLS certificates that HTTP clients verify. Use the same
+	// list on all nodes.
+	Names []string `yaml:"names"`
+	// Rate limit on the successful logins and job starts of each user or workload.
+	Logins Logins `yaml:"logins"`
 }
 
 // Logins sets a rate limit on successful logins and job starts for each user or workload. The limit
 // keeps a single credential from filling the audit log. Zero values select the defaults.
 type Logins struct {
-	PerSecond uint32 `yaml:"per_second"` // sustained rate; default: 100
-	Burst     uint32 `yaml:"burst"`      // number of logins allowed in a burst; default: 20,000
+	// Sustained rate. Default: 100.
+	PerSecond uint32 `yaml:"per_second"`
+	// Burst size. Default: 20000.
+	Burst uint32 `yaml:"burst"`
 }
 
 // Rate returns the limit as a token bucket.
@@ -102,18 +122,23 @@ func (l Logins) Rate() limit.Rate {
 
 // Gossip configures the gossip (memberlist) port, which uses TCP and UDP.
 type Gossip struct {
-	Listen string   `yaml:"listen"` // empty disables gossip
-	CIDRs  []string `yaml:"allowed_cidrs"`
-	// Seeds are additional gossip addresses to contact. A known member is contacted automatically,
-	// at its peer port number plus one.
+	// Listen address, normally on the peer port plus one. Default: gossip is disabled.
+	Listen string `yaml:"listen"`
+	// Networks from which gossip is accepted. Required, unless `listen` is a loopback address.
+	CIDRs []string `yaml:"allowed_cidrs"`
+	// Additional gossip addresses. Known members are always contacted on their peer port plus one.
 	Seeds []string `yaml:"seeds"`
 }
 
 // Seal configures where this node keeps its keys: in a TPM, an HSM or a file.
 type Seal struct {
-	Type     string   `yaml:"type"` // tpm, pkcs11 or software
-	TPM      TPM      `yaml:"tpm"`
-	PKCS11   PKCS11   `yaml:"pkcs11"`
+	// Required. One of `tpm`, `pkcs11` and `software`. Do not use `software` in production.
+	Type string `yaml:"type"`
+	// Settings for a TPM 2.0.
+	TPM TPM `yaml:"tpm"`
+	// Settings for an HSM. Set exactly one of `token_label` and `token_serial`.
+	PKCS11 PKCS11 `yaml:"pkcs11"`
+	// Settings for a key file.
 	Software Software `yaml:"software"`
 
 	RejectionFile string `yaml:"-"` // file that records that the HSM rejected the PIN
@@ -123,89 +148,104 @@ type Seal struct {
 // PKCS11 selects a token of a hardware security module (HSM) by serial number or label. Slot
 // numbers are not supported, because they can change.
 type PKCS11 struct {
-	Module      string `yaml:"module"`
-	TokenLabel  string `yaml:"token_label"`
+	// Required. Path of the vendor's PKCS#11 library.
+	Module string `yaml:"module"`
+	// Label of the PKCS#11 token.
+	TokenLabel string `yaml:"token_label"`
+	// Serial number of the PKCS#11 token.
 	TokenSerial string `yaml:"token_serial"`
-	PINFile     string `yaml:"pin_file"` // may begin with $CREDENTIALS_DIRECTORY/
-	KeyPrefix   string `yaml:"key_prefix"`
+	// Required. File with the PIN, with mode 0600 and outside `data_dir`. Can start with
+	// `$CREDENTIALS_DIRECTORY/`.
+	PINFile string `yaml:"pin_file"`
+	// Prefix of the key labels. Nodes that share a PKCS#11 token need different prefixes. Default:
+	// `hizo/`.
+	KeyPrefix string `yaml:"key_prefix"`
 }
 
 // Software names the key file of a node that has no HSM or TPM.
 type Software struct {
+	// Path of the key file. Default: `software-seal.key` in `data_dir`.
 	File string `yaml:"file"`
 }
 
 // Join makes this node join a cluster.
 type Join struct {
-	// TokenFile holds the token that `hizo cluster join-token` created. The node waits until the
-	// file exists.
+	// Required. File with the token from `hizo cluster join-token`. The node waits until it exists.
 	TokenFile string `yaml:"token_file"`
 }
 
 // Raft sets the timing of Raft and of snapshots.
 type Raft struct {
-	Profile string `yaml:"profile"` // lan (default) or wan
-	// PreferredLeader makes the cluster transfer leadership to this node once the node has been
-	// healthy for a minute.
+	// Either `lan`, or `wan` for longer election timeouts. Default: `lan`.
+	Profile string `yaml:"profile"`
+	// Transfers leadership to this node once it has been healthy for a minute.
 	PreferredLeader bool `yaml:"preferred_leader"`
-	// SnapshotMiB is the amount of Raft log, in MiB, that is written between two snapshots. The
-	// default is 64.
+	// MiB of Raft log between snapshots, at most 4096. Default: 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
-	// CatchUpMiB is the maximum amount of Raft log, in MiB, that is retained for a lagging member.
-	// The default is 2048.
+	// Maximum MiB of Raft log retained for a lagging member. Default: 2048.
 	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
 // Rotation restricts which programs and networks this node may use when it rotates secrets.
 // Rotations run on the leader, so all nodes need the same settings.
 type Rotation struct {
-	// Commands are the programs that rotations may run, keyed by the names that `hizo rotation set`
-	// uses.
+	// A program that rotations can run. `hizo rotation set` refers to it by NAME.
 	Commands map[string]Command `yaml:"commands"`
-	// WebhookAllow lists networks that webhooks may connect to although they are blocked by
-	// default. The blocked addresses are loopback, link-local, cloud metadata services and the
-	// cluster's own nodes.
+	// Blocked networks that webhooks can connect to anyway. Loopback, link-local and cloud metadata
+	// addresses and the cluster's nodes are blocked.
 	WebhookAllow []string `yaml:"webhook_allow"`
 }
 
 // Command is a program that rotations may run.
 type Command struct {
-	Path    string        `yaml:"path"` // absolute path of the program
-	Args    []string      `yaml:"args"`
-	User    string        `yaml:"user"`    // OS user to run the program as; required if hizod runs as root
-	Timeout time.Duration `yaml:"timeout"` // default 20s
-	// SameUser allows the command to run as hizod's own user, unless that user is root.
+	// Required. Absolute path of the program.
+	Path string `yaml:"path"`
+	// Arguments of the program.
+	Args []string `yaml:"args"`
+	// OS user that runs the program. Required if hizod runs as root.
+	User string `yaml:"user"`
+	// Time limit of one run. Default: 20s.
+	Timeout time.Duration `yaml:"timeout"`
+	// Allows the program to run as hizod's own user, unless that is root.
 	SameUser bool `yaml:"same_user"`
 }
 
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
-	// ReserveMiB is the minimum free disk space, in MiB. With less free space, the node gives up
-	// leadership, or else serves only administrators. The default is 256 (32 in development), the
-	// maximum is 5% of the file system, and 0 disables the reserve. A placeholder file occupies half
-	// of the reserve, and is deleted to free space when the disk fills up.
+	// Minimum free space in MiB, capped at 5% of the file system. Below it, the node gives up
+	// leadership or serves only administrators. A placeholder file occupies half of the reserve. 0
+	// disables the reserve. Default: 256, or 32 in development.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
 // Observe configures the port for health probes and metrics. The port serves plain HTTP without
 // authentication, so it should be reachable only from a trusted network.
 type Observe struct {
-	Listen string  `yaml:"listen"` // empty disables the port
-	Traces *Traces `yaml:"traces"` // nil disables tracing
+	// Address for `/healthz`, `/readyz` and `/metrics`. It serves plain HTTP without
+	// authentication. Default: disabled.
+	Listen string `yaml:"listen"`
+	// Enables OpenTelemetry tracing.
+	Traces *Traces `yaml:"traces"`
 }
 
 // Traces configures where traces of API calls are sent.
 type Traces struct {
-	Endpoint  string   `yaml:"endpoint"`  // HOST:PORT of an OpenTelemetry collector (OTLP over gRPC)
-	Plaintext bool     `yaml:"plaintext"` // disables TLS; meant for a collector on this machine
-	CAFile    string   `yaml:"ca_file"`   // CA of the collector; default: the system's root CAs
-	Sample    *float64 `yaml:"sample"`    // fraction of calls that are traced, from 0 to 1; default 0.01
+	// Required. HOST:PORT of the collector (OTLP over gRPC).
+	Endpoint string `yaml:"endpoint"`
+	// Disables TLS, for a collector on this machine.
+	Plaintext bool `yaml:"plaintext"`
+	// CA of the collector. Default: the system's CAs.
+	CAFile string `yaml:"ca_file"`
+	// Fraction of calls to trace, from 0 to 1. Default: 0.01.
+	Sample *float64 `yaml:"sample"`
 }
 
 // Log configures the server's log, which is written to standard error.
 type Log struct {
-	Level  string `yaml:"level"`  // debug, info (default), warn, error
-	Format string `yaml:"format"` // text (default) or json
+	// One of `debug`, `info`, `warn` and `error`. Default: `info`.
+	Level string `yaml:"level"`
+	// Either `text` or `json`. Default: `text`.
+	Format string `yaml:"format"`
 }
 
 // Load reads and validates a configuration file. An unknown key is an error that reports the key's

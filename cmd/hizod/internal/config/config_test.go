@@ -2,12 +2,9 @@ package config
 
 import (
 	"os"
-	"reflect"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/goccy/go-yaml"
 )
 
 const goodConfig = `node: n1
@@ -117,51 +114,6 @@ func TestConfigErrorsQuoteNothing(t *testing.T) {
 	if err == nil || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("%v", err)
 	}
-}
-
-// docs/reference/configuration.md must document exactly the configuration keys that exist.
-func TestEveryKeyIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/reference/configuration.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, _ := strings.Cut(string(page), "<!-- every key -->\n```yaml\n")
-	text, _, _ = strings.Cut(text, "```\n")
-	if err := yaml.UnmarshalWithOptions([]byte(text), new(Config), yaml.Strict()); err != nil {
-		t.Errorf("docs/reference/configuration.md: %v", err)
-	}
-	var shown map[string]any
-	if err := yaml.Unmarshal([]byte(text), &shown); err != nil {
-		t.Fatal(err)
-	}
-	var look func(where string, of reflect.Type, at any)
-	look = func(where string, of reflect.Type, at any) {
-		for of.Kind() == reflect.Pointer || of.Kind() == reflect.Map {
-			of = of.Elem()
-		}
-		if of.Kind() != reflect.Struct {
-			return
-		}
-		keys, _ := at.(map[string]any)
-		for field := range of.Fields() {
-			if field.Tag.Get("yaml") == "-" {
-				continue
-			}
-			name := field.Tag.Get("yaml")
-			value, ok := keys[name]
-			if !ok {
-				t.Errorf("docs/reference/configuration.md does not show %s%s", where, name)
-				continue
-			}
-			if field.Type.Kind() == reflect.Map { // map keys are names that the administrator chooses, not configuration keys
-				for _, one := range value.(map[string]any) {
-					value = one
-				}
-			}
-			look(where+name+".", field.Type, value)
-		}
-	}
-	look("", reflect.TypeFor[Config](), shown)
 }
 
 func TestRuntimeFieldsAreNoKeys(t *testing.T) {

@@ -14,20 +14,25 @@ import (
 
 // TPM configures a TPM 2.0. All fields are optional.
 type TPM struct {
-	// TPM device, or Unix socket of a software TPM; default /dev/tpmrm0
+	// TPM device, or Unix socket of a software TPM. Default: `/dev/tpmrm0`.
 	Device string `yaml:"device"`
-	// state file that identifies the node's keys; default DATA_DIR/tpm.json
-	File              string `yaml:"file"`
-	OwnerPasswordFile string `yaml:"owner_password_file"` // may begin with $CREDENTIALS_DIRECTORY/
-	Boot              *Boot  `yaml:"boot"`
+	// State file that identifies the node's keys. Default: `tpm.json` in `data_dir`.
+	File string `yaml:"file"`
+	// File with the TPM owner password, if one is set. Can start with `$CREDENTIALS_DIRECTORY/`.
+	OwnerPasswordFile string `yaml:"owner_password_file"`
+	// Makes the keys usable only in approved boot states (measured boot).
+	Boot *Boot `yaml:"boot"`
 }
 
 // Boot makes the node's keys usable only in approved boot states. A boot state is a set of TPM PCR
 // values. It is approved if it has a signature that the key in ApproverFile verifies.
 type Boot struct {
-	PCRs          []uint `yaml:"pcrs"`
-	ApproverFile  string `yaml:"approver_file"`  // PEM file with the P-256 public key that verifies approvals
-	ApprovalsFile string `yaml:"approvals_file"` // file of approvals, as printed by `hizod tpm approve`
+	// Required. PCRs that make up the boot state, such as `[4, 7, 8, 9]`.
+	PCRs []uint `yaml:"pcrs"`
+	// Required. PEM file with the P-256 public key that verifies approvals.
+	ApproverFile string `yaml:"approver_file"`
+	// Required. File with the output of `hizod tpm approve`.
+	ApprovalsFile string `yaml:"approvals_file"`
 }
 
 func (c TPM) check(bad func(format string, args ...any)) {

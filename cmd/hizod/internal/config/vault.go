@@ -10,11 +10,10 @@ import (
 // VaultAPI enables the Vault-compatible HTTP API. The leader serves the API, so it must be enabled
 // on all nodes.
 type VaultAPI struct {
-	// Listen is the address of an optional second client port, on which a follower always forwards
-	// connections to the leader.
+	// Address of an optional second client port, on which followers always forward connections to
+	// the leader.
 	Listen string `yaml:"listen"`
-	// JWTMounts are additional names, such as gitlab, under which the auth/jwt login endpoint is
-	// served.
+	// Additional mount names for `auth/jwt`, such as `gitlab`.
 	JWTMounts []string `yaml:"jwt_mounts"`
 }
 

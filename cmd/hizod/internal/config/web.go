@@ -10,14 +10,13 @@ import (
 
 // Web configures the port of the web UI. The leader serves the UI, so all nodes need this section.
 type Web struct {
+	// Required. Listen address, as HOST:PORT.
 	Listen string `yaml:"listen"`
-	// Name is the single DNS name under which browsers reach all nodes. It includes the port,
-	// unless the port is 443. Passkeys are bound to the DNS name, so changing the name invalidates
-	// all passkeys.
+	// Required. DNS name under which browsers reach all nodes, with the port unless it is 443.
+	// Changing the DNS name invalidates all passkeys.
 	Name string `yaml:"name"`
-	// Certificate is a PEM file with the certificate chain for the key that `hizod web-request`
-	// generated. The file is reloaded when it changes. It is required, except in a development
-	// cluster on loopback.
+	// PEM certificate chain for the key from `hizod web-request`. It is reloaded when it changes.
+	// Required, except in a development cluster on loopback.
 	Certificate string `yaml:"certificate"`
 }
 

@@ -15,7 +15,7 @@ import (
 type Cmd struct {
 	Who    whoCmd    `cmd:"" help:"Show who received a value by any method, newest first."`
 	What   whatCmd   `cmd:"" help:"Show which values an identity received, and which are still valid. With --rotate, invalidate them."`
-	Tail   tailCmd   `cmd:"" help:"Show the newest records. With --follow, also new ones as they are written."`
+	Tail   tailCmd   `cmd:"" help:"Show the newest records. With --follow, keep showing new ones."`
 	Search searchCmd `cmd:"" help:"Search records, newest first."`
 	Export exportCmd `cmd:"" help:"Write an export that can be verified offline."`
 	Prove  proveCmd  `cmd:"" help:"Prove that a record is in the log."`

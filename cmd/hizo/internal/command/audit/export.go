@@ -13,7 +13,7 @@ import (
 
 type exportCmd struct {
 	From   uint64 `placeholder:"SEQUENCE" help:"First record (default: the oldest that the nodes have)."`
-	To     uint64 `placeholder:"SEQUENCE" help:"Last record (default: that of the newest checkpoint)."`
+	To     uint64 `placeholder:"SEQUENCE" help:"Last record (default: the last one that a checkpoint covers)."`
 	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the export to this file (default: standard output)."`
 }
 

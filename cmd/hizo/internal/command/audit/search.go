@@ -13,14 +13,14 @@ import (
 
 type searchCmd struct {
 	Principal  string           `placeholder:"P" help:"Only requests of this identity: user/NAME, workload/NAME or node/NAME."`
-	Resource   string           `placeholder:"VAULT/PATH" help:"Only requests on this resource; with a slash at the end: on everything below it."`
+	Resource   string           `placeholder:"VAULT/PATH" help:"Only requests on this resource; with a trailing slash, on everything below it."`
 	Action     []string         `placeholder:"A" help:"Only these actions, such as reveal, inject or login."`
 	Decision   string           `placeholder:"D" help:"Only this decision: allowed, denied or failed."`
 	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that users made as this pipeline."`
 	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins with this claim, such as slurm.job=42, and their requests."`
 	cli.TimeRange
 	ReleasesAndDenials bool `help:"Only records of released values and of denied or failed requests."`
-	Limit              int  `default:"100" help:"Show at most this many records; 0: all."`
+	Limit              int  `default:"100" help:"Maximum number of results; 0 shows all."`
 }
 
 func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {

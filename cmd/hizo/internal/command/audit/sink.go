@@ -12,7 +12,7 @@ import (
 )
 
 type sinkCmd struct {
-	Test    sinkTestCmd    `cmd:"" help:"Send one test record to a receiver. Stores no sink."`
+	Test    sinkTestCmd    `cmd:"" help:"Send one test record to a receiver. The sink is not saved."`
 	Put     sinkPutCmd     `cmd:"" help:"Propose a sink, or new settings for one. It takes effect 24 hours after a SecurityEngineer has confirmed it."`
 	Delete  sinkDeleteCmd  `cmd:"" help:"Propose to delete a sink."`
 	Confirm sinkConfirmCmd `cmd:"" help:"Confirm a change to a sink or the retention that another user proposed."`
@@ -89,7 +89,7 @@ func (c *sinkDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type sinkConfirmCmd struct {
-	ID  string `arg:"" help:"ID of the change, as the list of sinks shows it."`
+	ID  string `arg:"" help:"ID of the change, from the list of sinks."`
 	Yes bool   `help:"Skip the confirmation prompt."`
 }
 
@@ -112,7 +112,7 @@ func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type sinkCancelCmd struct {
-	ID string `arg:"" help:"ID of the change, as the list of sinks shows it."`
+	ID string `arg:"" help:"ID of the change, from the list of sinks."`
 }
 
 func (c *sinkCancelCmd) Run(s *cli.Session, cl *client.Client) error {

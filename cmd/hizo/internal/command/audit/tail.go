@@ -14,7 +14,7 @@ import (
 
 type tailCmd struct {
 	Last   uint32 `short:"n" default:"20" help:"How many of the newest records to show."`
-	From   uint64 `placeholder:"SEQUENCE" help:"Show the records from this sequence number on, instead of the newest ones."`
+	From   uint64 `placeholder:"SEQUENCE" help:"Show the records starting at this sequence number, instead of the newest ones."`
 	Follow bool   `short:"f" help:"Keep running and show new records as they are written."`
 }
 

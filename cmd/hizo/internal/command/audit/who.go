@@ -17,7 +17,7 @@ type whoCmd struct {
 	Principal string         `placeholder:"P" help:"Only releases to this identity."`
 	How       []string       `placeholder:"WAY" help:"Only these methods: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation, backup."`
 	cli.TimeRange
-	Limit int `default:"100" help:"Show at most this many releases; 0: all."`
+	Limit int `default:"100" help:"Maximum number of results; 0 shows all."`
 }
 
 func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {

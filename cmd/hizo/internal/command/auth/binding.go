@@ -23,9 +23,9 @@ type bindingPutCmd struct {
 	Name      string       `arg:"" help:"Name of the binding."`
 	Issuer    string       `required:"" placeholder:"NAME" help:"The identity provider that signs the tokens."`
 	Workload  string       `required:"" placeholder:"NAME" help:"The workload that such tokens log in as."`
-	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must be equal: 'repository == \"org/model\" && ref == \"refs/heads/main\"', or repository=org/model. May be repeated; all of them must hold."`
+	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must match: 'repository == \"org/model\" && ref == \"refs/heads/main\"', or repository=org/model. May be repeated; all of them must hold."`
 	Condition string       `placeholder:"CEDAR" help:"A Cedar expression over context.claims that must also hold; @FILE reads it from a file."`
-	Carry     []string     `placeholder:"CLAIM" help:"Further claims to pass on to policies in context.claims."`
+	Carry     []string     `placeholder:"CLAIM" help:"Additional claims to pass to policies in context.claims."`
 	MaxTTL    cli.Duration `name:"max-ttl" placeholder:"DURATION" help:"Maximum lifetime of a token, including renewals (default: 1h; at most 24h)."`
 }
 

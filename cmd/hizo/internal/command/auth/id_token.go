@@ -46,7 +46,7 @@ func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
 }
 
 type idTokenSetupCmd struct {
-	URL       string `name:"url" required:"" placeholder:"URL" help:"Where your web server will serve the published files: https://…"`
+	URL       string `name:"url" required:"" placeholder:"URL" help:"URL at which your web server serves the published files: https://…"`
 	Publisher string `placeholder:"WORKLOAD" help:"A workload that may publish the keys (default: only SecurityEngineers)."`
 }
 
@@ -140,7 +140,7 @@ func (idTokenShowCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type idTokenRotateCmd struct {
-	Now bool `help:"After a leak: drop all other keys. Jobs get no tokens until the new key is published, and then it signs at once."`
+	Now bool `help:"After a leak: drop all other keys. Jobs get no tokens until the new key is published, after which it signs immediately."`
 }
 
 func (c *idTokenRotateCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -20,7 +20,7 @@ type ssoCmd struct {
 type ssoPutCmd struct {
 	URL                    string `name:"url" required:"" placeholder:"URL" help:"The provider's issuer, exactly as its tokens name it: https://…"`
 	ClientID               string `name:"client-id" required:"" placeholder:"ID" help:"The client that you registered for this cluster."`
-	ClientSecretFile       string `placeholder:"FILE" help:"File with the client's secret, or - for standard input (default: a client without a secret)."`
+	ClientSecretFile       string `placeholder:"FILE" help:"File with the client's secret, or - for standard input (default: a public client)."`
 	DeviceCode             bool   `help:"Also allow command-line logins with a device code."`
 	DeviceCodeForEngineers bool   `help:"Also allow device codes for SecurityEngineers. An attacker who tricks one into entering a code gains that role."`
 	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"The CA of the provider's server in PEM (default: the system's)."`

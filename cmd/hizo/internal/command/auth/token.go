@@ -7,7 +7,7 @@ import (
 )
 
 type tokenCmd struct {
-	Renew  tokenRenewCmd  `cmd:"" help:"Extend your token, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
+	Renew  tokenRenewCmd  `cmd:"" help:"Renew your token, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke all tokens of an identity immediately."`
 }
 

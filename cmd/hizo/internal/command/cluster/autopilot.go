@@ -12,7 +12,7 @@ import (
 
 type autopilotCmd struct {
 	Show autopilotShowCmd `cmd:"" default:"1" help:"Show when members become voters, and when unreachable members are removed."`
-	Set  autopilotSetCmd  `cmd:"" help:"Change when members become voters, and when unreachable members are removed. Settings without a flag stay as they are."`
+	Set  autopilotSetCmd  `cmd:"" help:"Change when members become voters, and when unreachable members are removed. Other settings are kept."`
 }
 
 type autopilotShowCmd struct{}

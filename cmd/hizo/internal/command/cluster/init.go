@@ -21,7 +21,7 @@ type initCmd struct {
 	Threshold       uint32   `required:"" placeholder:"N" help:"Number of key holders required to unseal the cluster."`
 	Name            string   `default:"hizo" help:"The cluster's name."`
 	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrollment code and the one-time link into this directory, which must not hold those of another cluster."`
-	RequireHardware bool     `help:"Reject nodes whose keys are not in an HSM."`
+	RequireHardware bool     `help:"Reject nodes whose keys are not in an HSM or TPM."`
 }
 
 func (c *initCmd) Run(s *cli.Session) error {

@@ -13,7 +13,7 @@ type rotateCmd struct {
 	Subject   string   `arg:"" help:"root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
 	KeyHolder []string `placeholder:"RECIPIENT" help:"key-holder-shares: the age recipient of a key holder, or @FILE; one flag for each (default: the same key holders as now)."`
 	Threshold uint32   `placeholder:"N" help:"key-holder-shares: number of key holders required to unseal the cluster (default: unchanged)."`
-	Abort     bool     `help:"key-holder-shares: discard new shares that are not in force yet."`
+	Abort     bool     `help:"key-holder-shares: discard new shares that are not active yet."`
 }
 
 func (c *rotateCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -11,7 +11,7 @@ import (
 
 type scheduleCmd struct {
 	Set  scheduleSetCmd  `cmd:"" help:"Set or remove a schedule."`
-	List scheduleListCmd `cmd:"" help:"List schedules, running key rotations, and the vaults whose data keys are still under an older key."`
+	List scheduleListCmd `cmd:"" help:"List schedules, running key rotations, and the vaults whose data keys still use an older key."`
 }
 
 type scheduleSetCmd struct {

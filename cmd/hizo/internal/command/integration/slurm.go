@@ -30,8 +30,8 @@ type slurmDir struct {
 
 type slurmSetupCmd struct {
 	slurmDir
-	URL    string       `name:"url" default:"https://slurm.invalid" placeholder:"URL" help:"Name of this Slurm cluster in its tokens (claim iss). Nobody connects to it."`
-	MaxAge cli.Duration `default:"168h" placeholder:"DURATION" help:"How long the token of a job is valid: as long as the longest job (default: 7d)."`
+	URL    string       `name:"url" default:"https://slurm.invalid" placeholder:"URL" help:"Name of this Slurm cluster in its tokens (claim iss). The URL is never contacted."`
+	MaxAge cli.Duration `default:"168h" placeholder:"DURATION" help:"Lifetime of a job's token; must cover the longest job (default: 7d)."`
 }
 
 func (c *slurmSetupCmd) Run(s *cli.Session) error {

@@ -12,11 +12,11 @@ import (
 type failedCmd struct {
 	List  failedListCmd  `cmd:"" help:"List users that could not be dropped, with the last error."`
 	Retry failedRetryCmd `cmd:"" help:"Try again to drop users that could not be dropped."`
-	Clear failedClearCmd `cmd:"" help:"Remove users from this list. They stay at their servers, where they can still log in."`
+	Clear failedClearCmd `cmd:"" help:"Remove users from this list. They remain on their servers, where they can still log in."`
 }
 
 type failedListCmd struct {
-	Limit int `default:"0" help:"Show at most this many; 0: all."`
+	Limit int `default:"0" help:"Maximum number of results; 0 shows all."`
 }
 
 func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -30,7 +30,7 @@ type leaseScope struct {
 
 type listCmd struct {
 	leaseScope
-	Limit int `default:"0" help:"Show at most this many; 0: all."`
+	Limit int `default:"0" help:"Maximum number of results; 0 shows all."`
 }
 
 func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {

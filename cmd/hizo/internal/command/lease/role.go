@@ -10,7 +10,7 @@ import (
 )
 
 type roleCmd struct {
-	Put    rolePutCmd    `cmd:"" help:"Create or change a role. Leases that exist already keep their settings."`
+	Put    rolePutCmd    `cmd:"" help:"Create or change a role. Existing leases keep their settings."`
 	List   roleListCmd   `cmd:"" help:"List the roles of a vault."`
 	Show   roleShowCmd   `cmd:"" help:"Show a role."`
 	Delete roleDeleteCmd `cmd:"" help:"Delete a role and revoke its leases."`
@@ -19,7 +19,7 @@ type roleCmd struct {
 type rolePutCmd struct {
 	Role   cli.LeaseRoleName `arg:"" name:"vault/role" help:"Name of the role."`
 	Kind   string            `required:"" placeholder:"KIND" help:"Kind of server: postgresql, mariadb or redis."`
-	Admin  string            `required:"" placeholder:"VAULT/PATH" help:"The secret whose fields username and password log in at the server to create and drop users."`
+	Admin  string            `required:"" placeholder:"VAULT/PATH" help:"The secret with the username and password of the account that creates and drops users."`
 	Option []string          `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
 	TTL    cli.Duration      `name:"ttl" default:"1h" placeholder:"TIME" help:"Lifetime of a lease."`
 	MaxTTL cli.Duration      `name:"max-ttl" default:"24h" placeholder:"TIME" help:"Maximum lifetime of a lease, including renewals."`

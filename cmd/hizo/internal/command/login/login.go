@@ -20,15 +20,15 @@ type Cmd struct {
 	User          string `xor:"who" placeholder:"NAME" help:"Log in as a user, with a password."`
 	PasswordStdin bool   `help:"Read the password from standard input."`
 
-	SSO  bool `name:"sso" xor:"who" help:"Log in as a user, at your company's identity provider. You get a code to enter in a browser on any machine."`
-	Bind bool `help:"With --sso, the first time: bind your account to your user. The one-time link is asked for, or read from standard input."`
+	SSO  bool `name:"sso" xor:"who" help:"Log in as a user with single sign-on (SSO). You get a code to enter in a browser on any machine."`
+	Bind bool `help:"With --sso, the first time: bind your account to your user. Prompts for the one-time link, or reads it from standard input."`
 
-	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Code and new password are asked for, or read from standard input as two lines."`
+	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Prompts for the code and a new password, or reads them as two lines from standard input."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
 
-	Workload      string `xor:"who" placeholder:"NAME" help:"Log in as a workload, with a one-time secret id."`
-	SecretIDFile  string `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret id from a file."`
-	SecretIDStdin bool   `name:"secret-id-stdin" xor:"secretid" help:"Read the secret id from standard input."`
+	Workload      string `xor:"who" placeholder:"NAME" help:"Log in as a workload, with a one-time secret ID."`
+	SecretIDFile  string `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret ID from a file."`
+	SecretIDStdin bool   `name:"secret-id-stdin" xor:"secretid" help:"Read the secret ID from standard input."`
 
 	joblogin.Federated
 

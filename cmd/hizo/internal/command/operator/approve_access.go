@@ -11,8 +11,8 @@ import (
 )
 
 type approveAccessCmd struct {
-	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Get it from the person who ran it."`
-	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-key-holders\". It does not create a SecurityEngineer."`
+	ID      string `arg:"" help:"The ID that \"hizo cluster recover-access\" showed. Get it from the person who ran it."`
+	LinkFor string `placeholder:"USER" help:"The ID is from \"hizo user link USER --by-key-holders\". It does not create a SecurityEngineer."`
 	keyshare.Flags
 }
 

@@ -14,7 +14,7 @@ import (
 
 type encryptCmd struct {
 	Pipeline cli.PipelineName `required:"" placeholder:"VAULT/NAME" help:"The pipeline whose runs get the value."`
-	Name     string           `required:"" placeholder:"VAR" help:"The variable that gets the value. No other variable can."`
+	Name     string           `required:"" placeholder:"VAR" help:"The only variable that can receive the value."`
 	Key      string           `required:"" type:"path" placeholder:"FILE" help:"File with the pipeline's public key, as \"hizo pipeline key\" prints it."`
 	Expires  cli.Duration     `default:"90d" placeholder:"TIME" help:"How long runs can use the value, for example 90d or 12h; a year at most."`
 	From     string           `default:"-" placeholder:"FILE" help:"Read the value from a file instead of standard input."`

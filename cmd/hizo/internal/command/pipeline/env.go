@@ -13,7 +13,7 @@ type envCmd struct {
 
 type envSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers can grant. So does a text with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=encrypted expects an encrypted variable in the job's own configuration. NAME=hizo:v1:... stores this encrypted variable in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers can grant. So does a template with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=encrypted expects an encrypted variable in the job's own configuration. NAME=hizo:v1:... stores this encrypted variable in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name injects all fields under their own names, including those added later."`
 
 	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that control which code runs. It does not apply to the fields of #*."`
 }

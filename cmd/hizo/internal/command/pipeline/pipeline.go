@@ -30,7 +30,7 @@ type Cmd struct {
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
 	Key       keyCmd       `cmd:"" help:"Print or rotate the public key that variables are encrypted to."`
-	Revoke    revokeCmd    `cmd:"" name:"revoke-encrypted" help:"Revoke an encrypted variable, so that no run gets it any more."`
+	Revoke    revokeCmd    `cmd:"" name:"revoke-encrypted" help:"Revoke an encrypted variable, so that runs no longer receive it."`
 	Encrypt   encryptCmd   `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
 	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
 }

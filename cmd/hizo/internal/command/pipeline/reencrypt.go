@@ -14,8 +14,8 @@ import (
 
 type reencryptCmd struct {
 	Files    []string         `arg:"" name:"file" sep:"none" help:"Files with variables: dotenv, YAML or JSON."`
-	Pipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Fail if a value belongs to another pipeline than this one."`
-	As       string           `placeholder:"FORMAT" help:"Format of the files: dotenv, yaml or json (default: by their names)."`
+	Pipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Fail if a value belongs to a different pipeline."`
+	As       string           `placeholder:"FORMAT" help:"Format of the files: dotenv, yaml or json (default: detected from the file names)."`
 	DryRun   bool             `help:"Only show what would change."`
 }
 

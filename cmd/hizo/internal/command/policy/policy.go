@@ -94,7 +94,7 @@ type explainCmd struct {
 	Principal string `arg:"" help:"user/NAME or workload/NAME."`
 	Action    string `arg:"" help:"The action, such as reveal, inject or put."`
 	Resource  string `arg:"" optional:"" help:"VAULT, VAULT/PATH, VAULT/PATH#FIELD or a reference (default: the whole system)."`
-	Pipeline  string `placeholder:"VAULT/NAME" help:"Decide as for \"hizo run --pipeline\" with this pipeline."`
+	Pipeline  string `placeholder:"VAULT/NAME" help:"Evaluate as for \"hizo run --pipeline\" with this pipeline."`
 }
 
 func (c *explainCmd) Run(s *cli.Session, cl *client.Client) error {

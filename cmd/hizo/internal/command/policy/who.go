@@ -13,8 +13,8 @@ import (
 type whoCmd struct {
 	Secret  string `arg:"" name:"vault/path" help:"The secret, or one field as VAULT/PATH#FIELD."`
 	Action  string `placeholder:"ACTION" help:"Only one of reveal, inject and connect."`
-	With    string `placeholder:"FILE" help:"Try a draft policy without storing it, and show who gains and who loses; - for standard input."`
-	Without string `placeholder:"POLICY" help:"Try without this stored policy. With --with, the draft takes its place."`
+	With    string `placeholder:"FILE" help:"Evaluate a draft policy without storing it, and show who would gain or lose access; - for standard input."`
+	Without string `placeholder:"POLICY" help:"Evaluate without this stored policy. With --with, the draft replaces it."`
 }
 
 func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {

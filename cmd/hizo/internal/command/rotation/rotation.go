@@ -16,15 +16,15 @@ import (
 
 // Cmd is `hizo rotation`.
 type Cmd struct {
-	Set     setCmd     `cmd:"" help:"Set when and at which server a secret is rotated."`
-	List    listCmd    `cmd:"" help:"List the rotations that are set up."`
+	Set     setCmd     `cmd:"" help:"Set the rotation schedule and target server of a secret."`
+	List    listCmd    `cmd:"" help:"List the configured rotations."`
 	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
-	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything at the server."`
+	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything on the server."`
 	Run     runCmd     `cmd:"" help:"Rotate a secret now."`
 	Pause   pauseCmd   `cmd:"" help:"Pause a schedule. A rotation in progress continues."`
-	Resume  resumeCmd  `cmd:"" help:"Start a paused schedule again, counted from now."`
+	Resume  resumeCmd  `cmd:"" help:"Resume a paused schedule, counting from now."`
 	History historyCmd `cmd:"" help:"List the finished and failed rotations of a secret, newest first."`
-	Delete  deleteCmd  `cmd:"" help:"Delete a schedule. The secret stays as it is."`
+	Delete  deleteCmd  `cmd:"" help:"Delete a schedule. The secret is not changed."`
 }
 
 // rotationOf is the argument that names the rotated secret.
@@ -45,9 +45,9 @@ type setCmd struct {
 	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
 	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
-	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid. An account that holds one value has none."`
+	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid. Does not apply to accounts that hold only one value."`
 	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
-	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: how long the old value stays valid at most."`
+	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: the maximum time that the old value stays valid."`
 	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
 }
 

@@ -24,28 +24,28 @@ import (
 
 // Cmd is `hizo run`.
 type Cmd struct {
-	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a text with references in braces."`
-	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and encrypted variables are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
+	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also accepts a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a template with references in braces."`
+	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this file, resolving references and encrypted variables. Precedence, from highest: --env, later files, earlier files, the pipeline."`
 	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A user needs \"hizo pipeline allow\" for it. A workload can omit the name, and gets its pipeline by default without --env, --env-file, --secret-file or --secret-fd."`
-	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Set no variables of the workload's pipeline."`
-	Pristine      bool         `group:"variables" help:"Pass no variables of this environment to the command, only those set here."`
+	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Do not set the variables of the workload's pipeline."`
+	Pristine      bool         `group:"variables" help:"Do not pass the current environment to the command."`
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
-	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends. On macOS and Windows it is on the disk."`
-	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
+	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command exits. On macOS and Windows, it is on disk."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file, and its path (/proc/self/fd/N) in the variable."`
 	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a fresh ID token of the pipeline in a file in memory, and its path in the variable (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
-	Mask      bool   `group:"process" help:"Replace the values in the command's output by ****. The command then runs as a child process."`
+	Mask      bool   `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
 	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
-	Hold       bool          `group:"rotation" help:"Stay as the parent of the command, and as a consumer of its values until it ends. A rotation with --wait-for-consumers keeps them valid that long, up to its deadline."`
-	Watch      bool          `group:"rotation" help:"Follow changes of the values while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
+	Hold       bool          `group:"rotation" help:"Remain the command's parent and a consumer of its values until it exits. A rotation with --wait-for-consumers keeps them valid for that time, up to its deadline."`
+	Watch      bool          `group:"rotation" help:"Watch the values for changes while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
 	OnChange   string        `group:"rotation" default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"With --watch: what to do after a value has changed."`
-	Splay      time.Duration `group:"rotation" default:"10s" help:"With --watch: wait a random time up to this before acting, so that not all jobs act at once."`
+	Splay      time.Duration `group:"rotation" default:"10s" help:"With --watch: maximum random delay before acting, so that not all jobs act at once."`
 	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to exit."`
-	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not exited after this time. With exec: the same for the reload command."`
+	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not exited after this time. With exec: the timeout of the reload command."`
 
 	launch.BrokerFlags `group:"proxy"`
 	joblogin.Job       `group:"login"`

@@ -11,7 +11,7 @@ import (
 )
 
 type consumersCmd struct {
-	Under cli.VaultPrefix `arg:"" optional:"" name:"vault[/path]" help:"Only consumers of this secret; with a slash at the end, of all secrets below it (default: all vaults)."`
+	Under cli.VaultPrefix `arg:"" optional:"" name:"vault[/path]" help:"Only consumers of this secret; with a trailing slash, of all secrets below it (default: all vaults)."`
 	Old   bool            `help:"Only consumers that keep an older version in use. A rotation waits for them."`
 }
 

@@ -19,9 +19,9 @@ import (
 )
 
 type editCmd struct {
-	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret. The editor is that of VISUAL or EDITOR, or vi."`
-	Prompt bool           `help:"Ask for the changes instead of starting an editor, and reveal nothing. This is the default on a machine without a file system in memory."`
-	Reason string         `default:"edit" placeholder:"TEXT" help:"Why you need the values. The audit log keeps the reason."`
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret. The editor is $VISUAL, $EDITOR or vi."`
+	Prompt bool           `help:"Prompt for the changes instead of starting an editor, and reveal nothing. This is the default on a machine without an in-memory file system."`
+	Reason string         `default:"edit" placeholder:"TEXT" help:"Reason, for the audit log."`
 }
 
 func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {

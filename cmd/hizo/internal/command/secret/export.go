@@ -19,7 +19,7 @@ type exportCmd struct {
 	Where  string `arg:"" optional:"" name:"vault[/path]" help:"One secret; a vault, or a path that ends with a slash, for all secrets below it; nothing for all vaults."`
 	Dotenv bool   `help:"Write one secret as a .env file, in which every value is text. The default is JSON."`
 	Out    string `short:"o" type:"path" placeholder:"FILE" help:"Write a new file that only you can read, instead of standard output."`
-	Reason string `default:"export" placeholder:"TEXT" help:"Why you need the values. The audit log keeps the reason."`
+	Reason string `default:"export" placeholder:"TEXT" help:"Reason, for the audit log."`
 }
 
 func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {

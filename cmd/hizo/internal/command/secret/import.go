@@ -22,9 +22,9 @@ const maxImport = 64 << 20
 
 type importCmd struct {
 	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"The secret. A file with several secrets is stored below this vault or path, and an export of all vaults below /. A missing vault is created."`
-	File       string           `arg:"" optional:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input. With --from vault: MOUNT[/PATH] there (default: the same name as here; without both names, everything)."`
-	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Read plain names and values as env, json or yaml, instead of recognizing the format. vault reads from the running Vault or OpenBao at VAULT_ADDR."`
-	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). A missing one is created."`
+	File       string           `arg:"" optional:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input. With --from vault: the source MOUNT[/PATH] (default: the destination's name, or everything if both are omitted)."`
+	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Read plain names and values as env, json or yaml, instead of detecting the format. vault reads from the running Vault or OpenBao at VAULT_ADDR."`
+	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). It is created if necessary."`
 	NoPipeline bool             `xor:"pipeline" help:"Only store the values."`
 	Replace    bool             `help:"Drop the fields that the file lacks. With --from vault: also overwrite newer values."`
 	DryRun     bool             `help:"Only show what would happen."`

@@ -16,8 +16,8 @@ import (
 
 type putCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Where to store the secret."`
-	Fields  []string       `arg:"" name:"field" help:"FIELD alone asks for the value without showing it; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
-	Cas     *uint32        `placeholder:"N" help:"Store only if the current version is N; 0: only if the secret does not exist."`
+	Fields  []string       `arg:"" name:"field" help:"FIELD alone prompts for the value; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
+	Cas     *uint32        `placeholder:"N" help:"Store only if the current version is N; 0 means that the secret must not exist."`
 	Replace bool           `help:"Drop the fields of the current version that are not given here."`
 }
 

@@ -14,13 +14,13 @@ import (
 
 // Cmd is `hizo secret`.
 type Cmd struct {
-	Import    importCmd    `cmd:"" help:"Store the values of a .env, JSON or YAML file or of another tool's export, and give them to a pipeline."`
+	Import    importCmd    `cmd:"" help:"Import a .env, JSON or YAML file or another tool's export, and add the values to a pipeline."`
 	Export    exportCmd    `cmd:"" help:"Reveal a secret, a vault or everything, in a form that \"hizo secret import\" reads."`
 	Put       putCmd       `cmd:"" help:"Store a new version of a secret, with all its fields."`
-	Set       setCmd       `cmd:"" help:"Change or add fields. The other fields stay."`
-	Unset     unsetCmd     `cmd:"" help:"Remove fields. The other fields stay."`
+	Set       setCmd       `cmd:"" help:"Change or add fields. Other fields are kept."`
+	Unset     unsetCmd     `cmd:"" help:"Remove fields. Other fields are kept."`
 	Edit      editCmd      `cmd:"" help:"Change a secret in your editor. The file stays in memory."`
-	Rollback  rollbackCmd  `cmd:"" help:"Store an earlier version again, as the newest one."`
+	Rollback  rollbackCmd  `cmd:"" help:"Restore an earlier version as the newest one."`
 	Fields    fieldsCmd    `cmd:"" help:"List the names of a secret's fields."`
 	Diff      diffCmd      `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
 	Get       getCmd       `cmd:"" help:"Reveal a secret. Requires the SecurityEngineer role."`
@@ -29,13 +29,13 @@ type Cmd struct {
 	Delete    deleteCmd    `cmd:"" help:"Delete versions. \"hizo secret undelete\" restores them."`
 	Undelete  undeleteCmd  `cmd:"" help:"Restore deleted versions."`
 	Destroy   destroyCmd   `cmd:"" help:"Destroy versions and their keys permanently."`
-	Watch     watchCmd     `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
+	Watch     watchCmd     `cmd:"" help:"Watch secrets for changes. Shows names and versions, never values."`
 	Consumers consumersCmd `cmd:"" help:"List which processes use which version of a secret."`
 }
 
 type listCmd struct {
-	Where cli.VaultPrefix `arg:"" name:"vault[/prefix]" help:"The vault, and optionally how the paths begin."`
-	Limit int             `default:"0" help:"Show at most this many; 0: all."`
+	Where cli.VaultPrefix `arg:"" name:"vault[/prefix]" help:"The vault and an optional path prefix."`
+	Limit int             `default:"0" help:"Maximum number of results; 0 shows all."`
 }
 
 func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -181,7 +181,7 @@ func (c *unsetCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type rollbackCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
-	Version uint32         `placeholder:"N" help:"The version to go back to (default: the previous one)."`
+	Version uint32         `placeholder:"N" help:"The version to restore (default: the previous one)."`
 }
 
 func (c *rollbackCmd) Run(s *cli.Session, cl *client.Client) error {

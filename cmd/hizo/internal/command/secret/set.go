@@ -8,7 +8,7 @@ import (
 
 type setCmd struct {
 	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
-	Fields []string       `arg:"" sep:"none" name:"field" help:"FIELD alone asks for the value without showing it; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD= is an empty value; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
+	Fields []string       `arg:"" sep:"none" name:"field" help:"FIELD alone prompts for the value; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD= is an empty value; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
 	Cas    *uint32        `placeholder:"N" help:"Store only if the current version is N."`
 }
 

@@ -16,7 +16,7 @@ import (
 type watchCmd struct {
 	Under  cli.VaultPrefix  `arg:"" optional:"" name:"vault[/prefix]" help:"Watch all secrets of this vault, or below this prefix (default without --secret: those of the pipeline that this workload runs)."`
 	Secret []cli.SecretName `short:"s" placeholder:"VAULT/PATH" help:"Watch this secret; may be repeated."`
-	Cursor string           `type:"path" placeholder:"FILE" help:"Remember in this file which changes were shown, and continue after them."`
+	Cursor string           `type:"path" placeholder:"FILE" help:"Save the position in this file, and resume from it."`
 	Limit  int              `short:"n" placeholder:"N" help:"Exit after N changes."`
 }
 

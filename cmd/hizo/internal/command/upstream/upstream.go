@@ -15,11 +15,11 @@ import (
 
 // Cmd is `hizo upstream`.
 type Cmd struct {
-	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running brokers follow the change."`
+	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running proxies apply the change."`
 	Check  checkCmd  `cmd:"" help:"Log in from this machine, and report what a job could do to learn or replace the credential."`
 	List   listCmd   `cmd:"" help:"List the upstreams of a vault."`
 	Show   showCmd   `cmd:"" help:"Show an upstream."`
-	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its brokers stop making connections."`
+	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its proxies stop opening connections."`
 }
 
 type upstreamOf struct {
@@ -33,8 +33,8 @@ func (c upstreamOf) request() *hizov1.UpstreamRequest {
 type putCmd struct {
 	upstreamOf
 	Kind      string   `required:"" placeholder:"KIND" help:"Kind of server: postgresql or http."`
-	Secret    string   `placeholder:"VAULT/PATH" help:"The secret with which the broker logs in. With --lease-role it has only the client certificate."`
-	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that creates a user for each broker."`
+	Secret    string   `placeholder:"VAULT/PATH" help:"The secret with which the proxy logs in. With --lease-role, it holds only the client certificate."`
+	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that creates a user for each proxy."`
 	Option    []string `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
 	Record    string   `default:"count" enum:"count,each" placeholder:"HOW" help:"count: record the number of connections every ten seconds. each: record each one before it opens."`
 }

@@ -12,7 +12,7 @@ import (
 )
 
 type passkeyCmd struct {
-	List   passkeyListCmd   `cmd:"" help:"List passkeys. A link of \"hizo user link\" adds one."`
+	List   passkeyListCmd   `cmd:"" help:"List passkeys. To add one, use \"hizo user link\"."`
 	Revoke passkeyRevokeCmd `cmd:"" help:"Revoke a passkey immediately."`
 	Verify passkeyVerifyCmd `cmd:"" help:"Verify the signature in an audit record on this machine, and show what the user signed."`
 }
@@ -26,7 +26,7 @@ func showPasskeys(s *cli.Session, l *hizov1.Passkeys, err error) error {
 }
 
 type passkeyListCmd struct {
-	User string `placeholder:"NAME" help:"Whose passkeys; without it, yours."`
+	User string `placeholder:"NAME" help:"Owner of the passkeys (default: you)."`
 }
 
 func (c *passkeyListCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -35,8 +35,8 @@ func (c *passkeyListCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type passkeyRevokeCmd struct {
-	ID   string `arg:"" help:"The id that \"hizo user passkey list\" shows."`
-	User string `placeholder:"NAME" help:"Whose passkey; without it, yours."`
+	ID   string `arg:"" help:"The ID that \"hizo user passkey list\" shows."`
+	User string `placeholder:"NAME" help:"Owner of the passkey (default: you)."`
 }
 
 func (c *passkeyRevokeCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -19,7 +19,7 @@ type Cmd struct {
 	Show     showCmd     `cmd:"" help:"Show a user's roles, logins, certificates and consumers."`
 	Disable  disableCmd  `cmd:"" help:"Disable a user and revoke their tokens. You choose which of their grants to revoke."`
 	Enable   enableCmd   `cmd:"" help:"Re-enable a disabled user."`
-	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a user, revoke its leases, and rotate the values it received, with no grace period."`
+	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a user, revoke their leases, and rotate the values they received, with no grace period."`
 	Password passwordCmd `cmd:"" help:"Set a user's password."`
 	Link     linkCmd     `cmd:"" help:"Create a one-time link with which another user adds a passkey in the web UI."`
 	Passkey  passkeyCmd  `cmd:"" help:"List and revoke passkeys for the web UI, and verify what they signed."`

@@ -14,7 +14,7 @@ type Cmd struct {
 	Create createCmd `cmd:"" help:"Create a vault, which has its own keys."`
 	List   listCmd   `cmd:"" help:"List vaults."`
 
-	RotateKey rotateKeyCmd `cmd:"" name:"rotate-key" help:"Rotate a vault's key. Its data keys are re-encrypted in the background; values stay as they are."`
+	RotateKey rotateKeyCmd `cmd:"" name:"rotate-key" help:"Rotate a vault's key. Its data keys are re-encrypted in the background; values do not change."`
 }
 
 type createCmd struct {

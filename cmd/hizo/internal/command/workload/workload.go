@@ -17,7 +17,7 @@ type Cmd struct {
 	Create   createCmd   `cmd:"" help:"Create the identity of a job or service."`
 	List     listCmd     `cmd:"" help:"List workloads."`
 	Show     showCmd     `cmd:"" help:"Show a workload's roles, logins, certificates and consumers."`
-	SecretID secretIDCmd `cmd:"" name:"secret-id" help:"Create a secret id for a workload's next login, or for several."`
+	SecretID secretIDCmd `cmd:"" name:"secret-id" help:"Create a secret ID for a workload's next login, or for several."`
 	Disable  disableCmd  `cmd:"" help:"Disable a workload and revoke all its tokens."`
 	Enable   enableCmd   `cmd:"" help:"Re-enable a disabled workload."`
 	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a workload, revoke its leases, and rotate the values it received, with no grace period."`
@@ -41,9 +41,9 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type secretIDCmd struct {
 	Name string       `arg:"" help:"Name of the workload."`
-	TTL  cli.Duration `placeholder:"DURATION" help:"How long the secret id can be used (default 1h)."`
-	Uses *uint32      `placeholder:"N" help:"Number of logins that the secret id allows (default 1). Vault clients log in repeatedly."`
-	Out  string       `type:"path" placeholder:"FILE" help:"Write the secret id into a new file that only its owner can read."`
+	TTL  cli.Duration `placeholder:"DURATION" help:"How long the secret ID can be used (default 1h)."`
+	Uses *uint32      `placeholder:"N" help:"Number of logins that the secret ID allows (default 1). Vault clients log in repeatedly."`
+	Out  string       `type:"path" placeholder:"FILE" help:"Write the secret ID into a new file that only its owner can read."`
 }
 
 func (c *secretIDCmd) Run(s *cli.Session, cl *client.Client) error {
