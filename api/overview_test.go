@@ -52,6 +52,31 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 	}
 }
 
+func TestOverviewNamesAPipelineThatCannotRun(t *testing.T) {
+	t.Parallel()
+	f := newFiller(t)
+	f.Put("ml", "db", "password", "hunter2")
+	f.Workload("train", "")
+	p := &pipelines{Cluster: f.Cluster, t: t, owner: f.Engineer}
+	expect := func(when string, want bool) {
+		t.Helper()
+		now, err := f.Engineer.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})
+		f.check(err)
+		if strings.Contains(now.String(), string(hizov1.PipelineNotReady)) != want {
+			t.Errorf("%s: %v", when, now)
+		}
+	}
+	p.create("new")
+	p.create("train", "train")
+	expect("new", false)
+	p.mustSet("train", "PW=hizo://ml/db#password", "KEY="+p.encrypt("train", "KEY", "x"))
+	expect("ready", false)
+	f.check(f.propose("user/alice", &fsm.SecretDelete{Vault: "ml", Path: "db"}))
+	expect("deleted", true)
+	f.Put("ml", "db", "password", "hunter3")
+	expect("repaired", false)
+}
+
 func TestFindListsEachAllowedNameOnce(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -668,6 +669,47 @@ func TestLeaderlessNodeClosesWatches(t *testing.T) {
 	}
 	if _, err := again.Recv(); why(err) != hizov1.ReasonBehind {
 		t.Errorf("opened again: %v", err)
+	}
+}
+
+// uninformed is a node that has not applied what the leader has, while `behind` is set.
+type uninformed struct {
+	api.Node
+	behind *atomic.Bool
+}
+
+func (n uninformed) LeaderPosition(ctx context.Context) (uint64, error) {
+	if n.behind.Load() {
+		return 1 << 60, nil
+	}
+	return n.Node.LeaderPosition(ctx)
+}
+
+// A follower rejects a token that it does not know only if it has caught up with the leader.
+func TestLaggingFollowerRejectsNoToken(t *testing.T) {
+	t.Parallel()
+	var behind atomic.Bool
+	c := apitest.Start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return uninformed{n, &behind} }})
+	gone := c.User("gone")
+	if _, err := gone.Auth().Logout(t.Context(), &hizov1.LogoutRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	follower := c.Nodes[0]
+	if follower.ID == c.Leader().ID {
+		follower = c.Nodes[1]
+	}
+	c.Await("the follower", func() bool { return follower.Store().Position().Index >= c.Leader().Store().Position().Index })
+	ctx := metadata.AppendToOutgoingContext(t.Context(), hizov1.MetaAuthorization, "Bearer "+gone.Token)
+	watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID)))
+	for _, want := range []string{hizov1.ReasonBehind, hizov1.ReasonUnauthenticated} {
+		behind.Store(want == hizov1.ReasonBehind)
+		stream, err := watches.Watch(ctx, vaultFilter(""))
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		if why(err) != want {
+			t.Errorf("got %v, want %s", err, want)
+		}
 	}
 }
 

@@ -170,6 +170,9 @@ func (n *Node) Initialized() bool { return n.replica.Initialized() }
 // only committing a record proves leadership.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
+// DiskFull reports whether this node, as the leader, rejects the requests of jobs with ErrDiskFull.
+func (n *Node) DiskFull() bool { return n.replica.Disk.Admit(func() bool { return false }) != nil }
+
 // Stalled returns an error if Raft's main loop, the state machine or the proposer has stopped
 // making progress. It never blocks, whereas other methods of a stalled node may.
 func (n *Node) Stalled() error { return n.replica.Stalled() }

@@ -12,7 +12,7 @@ var reserveRoles = []string{RoleSecurityEngineer, "Operator", "Auditor"}
 
 // MayUseReserve reports whether a command may be proposed although all disks are nearly full. Such
 // commands keep the cluster running, or let an administrator log in, read metadata, revoke access
-// and free space. No other client can cause one, so no other client can use up the reserve.
+// and free space. Other clients can cause only ConsumerHeartbeats, whose rate the leader sets.
 func (s *Store) MayUseReserve(cmd *Command) bool {
 	byNode := strings.HasPrefix(cmd.Principal, "node/")
 	switch body := cmd.Body.(type) {
@@ -26,7 +26,10 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		*DealPropose, *DealCommit, *DealAbort, *DealRetire,
 		// archiving and pruning the audit log
 		*SinkAdvance, *SinkEnact, *ArchiveObject, *AuditPrune,
-		// dropping the users of revoked leases, and finishing rotations that have begun
+		// keeping running jobs registered, so that rotations still wait for them afterwards
+		*ConsumerHeartbeats,
+		// dropping the users of revoked leases, and the rotation steps that package rotate does not
+		// postpone
 		*ReadVersions, *LeaseSweep, *LeaseOutcomes, *RotationStep, *RotationFail, *RotationUse, *AccessReview:
 		return byNode
 	case

@@ -18,7 +18,7 @@ func TestWhoMayUseTheReserve(t *testing.T) {
 	needSpace := strings.Fields(`Genesis SecretPut SecretRestore SecretPutOnce MetadataPut VaultCreate KeyAdd
 		UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut RootKeyRotate
 		PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
-		RotationReset ConsumerPut ConsumerAck ConsumerLeave ConsumerHeartbeats LeaseRolePut LeaseCreate LeaseActivate
+		RotationReset ConsumerPut ConsumerAck ConsumerLeave LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm
 		KeyHoldersCommit KeyHoldersAbort MembershipSet LevelRaise Backup BackupVerified SSOProvider Upstream
 		IDProvider IDAudiences RotationTested`)

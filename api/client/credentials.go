@@ -27,7 +27,7 @@ var ErrNoToken = errors.New("not logged in")
 const maxTokenFile = 4 << 10
 
 // errToken reports an invalid token. It does not quote the token, which may be a secret.
-var errToken = errors.New("the token is not valid: it has spaces or characters that can't be printed")
+var errToken = fmt.Errorf("%w: the token is not valid: it has spaces or characters that can't be printed", ErrNoToken)
 
 type tokenKey struct{}
 
@@ -39,8 +39,8 @@ func WithToken(ctx context.Context, token string) context.Context {
 
 // CurrentToken returns the token that a call with ctx would use, without surrounding white space. A
 // token from WithToken takes precedence over Config.Token. CurrentToken returns ErrNoToken if there
-// is no token source or the token is empty. It also fails if the source fails, or if the token has
-// spaces or characters outside printable ASCII.
+// is no token source, or if the token is empty or has spaces or characters outside printable ASCII.
+// It also fails if the source fails.
 func (c *Client) CurrentToken(ctx context.Context) (string, error) {
 	source, ok := ctx.Value(tokenKey{}).(TokenSource)
 	if !ok {

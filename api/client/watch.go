@@ -71,7 +71,9 @@ type Change struct {
 //   - context.Cause(ctx);
 //   - an error for a name in cfg.Secrets that has no "/";
 //   - any error of Client.NewStream when the first stream is opened;
-//   - a permanent error on reconnecting, such as ErrNoToken or hizov1.ReasonPermissionDenied.
+//   - a permanent error on reconnecting, such as ErrNoToken or hizov1.ReasonPermissionDenied;
+//   - the denial (see IsDenial) that ended a stream, unless the next stream begins within 5 s. That
+//     attempt is made because the client may have a newer token.
 func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		req, err := cfg.request()
@@ -112,31 +114,35 @@ type watcher struct {
 	req   *hizov1.WatchRequest
 	yield func(Change, error) bool
 
-	begun    bool // at least one stream has delivered a message
-	ended    bool // the caller has stopped iterating
+	begun    bool  // at least one stream has delivered a message
+	ended    bool  // the caller has stopped iterating
+	denial   error // the denial that ended the last stream; nil once another stream has begun
 	affinity *affinity
 }
 
-// backoffResetAfter is how long a stream must stay open before the reconnect backoff is reset.
-const backoffResetAfter = 10 * time.Second
+const (
+	denialTimeout     = 5 * time.Second  // how long a denial is withheld while the stream is reopened
+	backoffResetAfter = 10 * time.Second // how long a stream must stay open to reset the reconnect backoff
+)
 
 func (w *watcher) run(ctx context.Context) error {
 	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // this call is used only for its backoff state
 	for {
 		opened := time.Now()
 		received, err := w.stream(ctx)
-		if w.ended {
-			return nil
-		}
 		switch {
+		case w.ended:
+			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
+		case w.denial != nil && !IsDenial(err): // an outage or a local error must not hide the denial
+			return w.denial
 		case errors.Is(err, errPreferredNodeReady):
 			continue
-		case !w.begun && !k.mayOutwait(err):
+		case !w.begun && !k.mayOutwait(err), w.begun && !received && w.isPermanent(err):
 			return err
-		case w.begun && !received && w.isPermanent(err):
-			return err
+		case IsDenial(err):
+			w.denial, k.round = err, 0
 		}
 		if w.cfg.Retry != nil {
 			w.cfg.Retry(err)
@@ -166,6 +172,10 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 	defer monitor.Wait()
 	ctx, leave := context.WithCancelCause(withAffinity(ctx, w.affinity))
 	defer leave(nil)
+	stopTimer := func() bool { return false }
+	if w.denial != nil {
+		stopTimer = time.AfterFunc(denialTimeout, func() { leave(nil) }).Stop
+	}
 	stream, err := w.c.Watches().Watch(ctx, w.req)
 	if err != nil {
 		return false, err
@@ -182,7 +192,8 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 			return received, err
 		}
 		if !received {
-			received, w.begun = true, true
+			stopTimer()
+			received, w.begun, w.denial = true, true, nil
 			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {

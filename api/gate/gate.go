@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -47,6 +48,7 @@ type Node interface {
 	TermBegun() bool
 	VerifyLeader(ctx context.Context) error
 	Leader() (cluster.LeaderInfo, bool)
+	LeaderPosition(ctx context.Context) (uint64, error)
 	Keyring() (*keyring.Keyring, error)
 	Store() *fsm.Store
 
@@ -86,6 +88,7 @@ type Gate struct {
 	knownNetworks   *limit.KnownNetworks
 	metrics         *metrics
 	lastForged      atomic.Int64
+	leaderPosition  leaderPosition
 	tracer          Tracer                    // may be nil
 	onAuthenticated func(ctx context.Context) // may be nil
 }
@@ -133,7 +136,9 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 				}
 			}
 			if c.AllowFollower {
-				g.awaitToken(ctx, a)
+				if err := g.awaitToken(ctx, a); err != nil {
+					return nil, err
+				}
 			}
 		}
 		a.RequestID = request
@@ -536,16 +541,54 @@ func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Aud
 }
 
 // awaitToken waits briefly until the caller's token has been replicated to this follower. The
-// client may have just logged in on the leader.
-func (g *Gate) awaitToken(ctx context.Context, a *Attempt) {
-	if !a.origin.hasToken || g.node.IsLeader() {
-		return
+// client may have just logged in on the leader. If the token stays unknown, awaitToken returns
+// BEHIND unless this node has applied all that the leader had when the call arrived. Clients
+// discard their values after UNAUTHENTICATED, so a node must not guess.
+func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
+	if !a.origin.hasToken || g.node.IsLeader() && g.node.TermBegun() {
+		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, followerLag)
+	arrived, token := time.Now(), fsm.ObjToken(a.origin.token[:])
+	wait, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
 	// The Index field is 0, meaning "does not exist", so this call waits until the token is
 	// created.
-	a.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(a.origin.token[:])})
+	a.Store.WaitOutdated(wait, fsm.Read{Object: token})
+	if a.Store.Index(token) != 0 || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if g.node.IsLeader() && !g.node.TermBegun() {
+		return apierror.New(hizov1.ReasonBehind)
+	}
+	index, err := g.leaderPosition.since(arrived, g.node)
+	wait, cancel = context.WithTimeout(ctx, followerLag)
+	defer cancel()
+	if err != nil || a.Store.WaitApplied(wait, index) != nil {
+		return apierror.New(hizov1.ReasonBehind)
+	}
+	return nil
+}
+
+// leaderPosition shares requests for the leader's applied index among calls. Each call has already
+// waited for followerLag, so any number of calls cause at most one request in that time.
+type leaderPosition struct {
+	mu    sync.Mutex
+	asked time.Time // when the last request began
+	index uint64
+	err   error
+}
+
+// since returns the result of a request that began after the given time.
+func (p *leaderPosition) since(t time.Time, node Node) (uint64, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.asked.After(t) {
+		ctx, cancel := context.WithTimeout(context.Background(), followerLag)
+		defer cancel()
+		p.asked = time.Now()
+		p.index, p.err = node.LeaderPosition(ctx)
+	}
+	return p.index, p.err
 }
 
 // catchUp is called after a follower's decision was rejected as stale. It waits until the follower

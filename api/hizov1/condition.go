@@ -47,6 +47,7 @@ const (
 	RotationOverdue          Condition = "rotation.overdue"
 	RotationBlocked          Condition = "rotation.blocked"
 	LeaseIrrevocable         Condition = "lease.irrevocable"
+	PipelineNotReady         Condition = "pipeline.not-ready"
 	PipelineVariableExpiring Condition = "pipeline.variable-expiring"
 	KeySharesUnconfirmed     Condition = "key.shares-unconfirmed"
 	KeyRotationStuck         Condition = "key.rotation-stuck"

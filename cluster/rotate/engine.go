@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/cluster"
@@ -36,10 +37,11 @@ type Config struct {
 
 // Engine rotates secrets while its node is the leader. It is safe for concurrent use.
 type Engine struct {
-	cfg   Config
-	log   *slog.Logger
-	hook  func(at string) // test hook, called between steps so that tests can crash the leader there
-	calls calls
+	cfg      Config
+	log      *slog.Logger
+	hook     func(at string) // test hook, called between steps so that tests can crash the leader there
+	calls    calls
+	diskFull func(*cluster.Node) bool // tests replace it
 }
 
 // New returns an Engine.
@@ -53,7 +55,8 @@ func New(cfg Config) *Engine {
 	cfg.BackoffMax = cmp.Or(cfg.BackoffMax, 15*time.Minute)
 	return &Engine{
 		cfg: cfg, log: cfg.Logger.With("component", "rotation"), hook: func(string) {},
-		calls: calls{open: make(map[string]struct{})},
+		calls:    calls{open: make(map[string]struct{})},
+		diskFull: func(n *cluster.Node) bool { return n != nil && n.DiskFull() },
 	}
 }
 
@@ -69,9 +72,9 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 }
 
 // RunLeaderTask runs the rotations that are due, until ctx ends.
-func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, term *cluster.Term) {
+func (e *Engine) RunLeaderTask(ctx context.Context, node *cluster.Node, term *cluster.Term) {
 	t := &runner{
-		Engine: e, Term: term, entries: make(map[string]*entry), finished: make(chan *entry),
+		Engine: e, Term: term, node: node, entries: make(map[string]*entry), finished: make(chan *entry),
 		busy: make(map[string]int), retrying: make(map[string]int),
 	}
 	t.run(ctx)
@@ -82,6 +85,8 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, term *clust
 type runner struct {
 	*Engine
 	*cluster.Term
+	node     *cluster.Node
+	lastFull atomic.Int64 // when the disks were last seen full, in Unix milliseconds; workers use it too
 
 	seen     uint64 // value of Store.Index(fsm.ObjRotations) at the last reload
 	entries  map[string]*entry
@@ -184,6 +189,7 @@ func (t *runner) dispatch(ctx context.Context) time.Duration {
 	if _, err := t.Keyring(); err != nil {
 		return pollInterval // the node is sealed
 	}
+	t.jobsLockedOut() // notice full disks even if no step is due
 	wait := maxSleep
 	now := t.Now()
 	for _, e := range t.entries {
@@ -249,8 +255,30 @@ func (t *runner) workerDone(e *entry) {
 	e.r = r
 }
 
+// afterFullDisks is the time that jobs get to log in, register and fetch values again once there is
+// disk space. They retry at least once a minute.
+const afterFullDisks = 5 * time.Minute
+
+// jobsLockedOut reports whether jobs are rejected for lack of disk space, or were within
+// afterFullDisks.
+func (t *runner) jobsLockedOut() bool {
+	now := t.Now().UnixMilli()
+	if t.diskFull(t.node) {
+		t.lastFull.Store(now)
+	}
+	return max(now-t.lastFull.Load(), t.lastFull.Load()-now) < afterFullDisks.Milliseconds()
+}
+
 // nextDue returns when the next step of a rotation is due, and whether there is one.
 func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
+	// Jobs that cannot fetch the new value must keep a valid old one. That does not hold for an
+	// emergency rotation, or if the server may already have dropped the old value.
+	switch r.Attempt.State {
+	case fsm.RotationVerified, fsm.RotationPromoted, fsm.RotationRetiring:
+		if r.Attempt.Old != 0 && t.jobsLockedOut() && !t.Store().WithoutGrace(r) && !t.inGap(r) {
+			return t.Now().Add(pollInterval), true
+		}
+	}
 	ms := r.RetryAt
 	switch r.Attempt.State {
 	case fsm.RotationIdle:

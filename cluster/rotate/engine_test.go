@@ -51,6 +51,30 @@ func (w *fixture) finished(s *account) {
 	}
 }
 
+// The old password stays valid while jobs cannot fetch the new one, and for a while afterwards.
+func TestFullDisksPostponeTheRevocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, s := newFixture(t), newAccount("first")
+		w.put("db", "password", "first")
+		w.set("db", "account", func(r *fsm.Rotation) { r.Grace = 600_000 })
+		var full atomic.Bool
+		e := engine(map[string]target.Target{"account": s})
+		e.SetDiskFull(full.Load)
+		defer w.elect(e)()
+		time.Sleep(time.Hour)
+		w.await("the new value", func() bool { return w.value("db", "password") != "first" })
+		full.Store(true)
+		time.Sleep(15 * time.Minute)
+		full.Store(false)
+		time.Sleep(4 * time.Minute)
+		if !s.logsIn("first") {
+			t.Error("the old password was revoked")
+		}
+		w.await("the end", func() bool { return len(w.history("db")) == 1 })
+		w.finished(s)
+	})
+}
+
 func TestOneRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")

@@ -1,4 +1,11 @@
 package rotate
 
+import "github.com/hizo/hizo/cluster"
+
 // SetHook sets a function that is called between any two steps of a rotation.
 func (e *Engine) SetHook(hook func(at string)) { e.hook = hook }
+
+// SetDiskFull replaces the check for full disks.
+func (e *Engine) SetDiskFull(full func() bool) {
+	e.diskFull = func(*cluster.Node) bool { return full() }
+}

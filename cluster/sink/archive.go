@@ -77,6 +77,11 @@ func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.selfTest(
 // Ship implements Shipper. It prunes old records only when there is no new object to store, so that
 // a pruning failure never delays archiving.
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
+	// Limit only the time without progress, because a large object can take hours on a slow link.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
+	defer stall.Stop()
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
 		// the object is in the replicated state, so an earlier attempt to record it succeeded
@@ -96,7 +101,7 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 	cl, _ := store.Cluster()
 	o := fsm.ArchiveObject{Sink: a.sink.ID, From: from, To: to, Name: audit.ObjectName(cluster.OriginOf(cl), from, to)}
 	o.Version, err = a.put(ctx, o.Name, func(w io.Writer) error {
-		out, signed := bufio.NewWriterSize(w, 64<<10), from
+		out, signed := bufio.NewWriterSize(progressWriter{w, stall}, 64<<10), from
 		part := cluster.Export{From: from, To: to, WithStart: true, Signed: func(cp fsm.Checkpoint) bool {
 			signed = cp.Size
 			return ctx.Err() == nil
@@ -110,10 +115,25 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 		return out.Flush()
 	})
 	if err != nil {
-		return from, err
+		return from, cmp.Or(context.Cause(ctx), err)
 	}
 	a.measureAt, a.unrecorded = 0, &o
 	return a.commitObject(ctx)
+}
+
+const stallTimeout = 10 * time.Minute
+
+var errStalled = fmt.Errorf("the archive has accepted no data for %v", stallTimeout)
+
+// progressWriter restarts a timer of stallTimeout after each write.
+type progressWriter struct {
+	to    io.Writer
+	stall *time.Timer
+}
+
+func (w progressWriter) Write(p []byte) (int, error) {
+	defer w.stall.Reset(stallTimeout)
+	return w.to.Write(p)
 }
 
 // commitObject records the stored object a.unrecorded in the replicated state. It returns the same

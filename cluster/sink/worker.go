@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,8 @@ const (
 	batchRecords = 500
 	batchSize    = 256 << 10 // maximum size of a batch, in bytes of the records' text fields before encoding
 	sendTimeout  = 3 * time.Minute
-	shipTimeout  = 10 * time.Minute
+	// growAfter is how long after a timeout batches grow again, even if they are still slow.
+	growAfter    = 10 * time.Minute
 	gapsInRecord = 100 // maximum number of skipped ranges that one sink.skip audit record lists
 )
 
@@ -51,6 +53,26 @@ type worker struct {
 	recent        []sentFrom // cursor positions of the batches sent in the last minute, oldest first
 	// ranges of skipped records that have not been reported in the audit log yet
 	skipped []fsm.AuditSpan
+	pace    pace
+}
+
+// pace adapts the size of batches to a slow link. A batch that times out is sent again from its
+// beginning, so at a fixed size it might never arrive.
+type pace struct {
+	records  int       // maximum records in a batch; 0 means no limit besides batchRecords
+	timedOut time.Time // when the last batch timed out
+}
+
+func (p *pace) limit() int { return cmp.Or(p.records, batchRecords) }
+
+// observe takes the outcome of sending a batch of n records.
+func (p *pace) observe(n int, took time.Duration, err error) {
+	switch {
+	case err != nil && took >= networkTimeout:
+		p.records, p.timedOut = max(1, n/2), time.Now()
+	case err == nil && (took < networkTimeout/3 || time.Since(p.timedOut) > growAfter):
+		p.records = min(max(p.limit(), 2*n), batchRecords)
+	}
 }
 
 // sentFrom is the cursor position before a batch was sent.
@@ -187,13 +209,11 @@ func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more 
 		return true, nil
 	}
 	if ships {
-		ctx, cancel := context.WithTimeout(ctx, shipTimeout)
-		defer cancel()
 		reached, err := shipper.Ship(ctx, *next, until)
 		more, *next = reached > *next, max(reached, *next)
 		return more, err
 	}
-	records, err := w.readBatch(*next, min(end, *next+batchRecords))
+	records, err := w.readBatch(*next, min(end, *next+uint64(w.pace.limit())))
 	if err != nil || len(records) == 0 {
 		return false, err
 	}
@@ -247,10 +267,13 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 	}
 	skippedTo := uint64(0)
 	for n, probed := len(records), false; len(records) > 0; {
-		n = min(n, len(records))
+		n = min(n, len(records), w.pace.limit())
 		b := w.batch()
 		b.Records = records[:n]
-		switch err := w.send(ctx, b); {
+		began := time.Now()
+		err := w.send(ctx, b)
+		w.pace.observe(n, time.Since(began), err)
+		switch {
 		case err == nil:
 			pass(n)
 			n, probed = 2*n, false

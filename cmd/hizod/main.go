@@ -6,9 +6,12 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
+	"syscall"
 
 	"github.com/alecthomas/kong"
 
@@ -63,6 +66,14 @@ func main() {
 	if err := ctx.Run(output{stdout: os.Stdout, json: flags.JSON}); err != nil {
 		fatal(err)
 	}
+}
+
+// recoveryContext returns the context of a command that rewrites a data directory. It ends at
+// SIGINT or SIGTERM. A lost terminal (SIGHUP) or a closed output pipe does not stop the command.
+func recoveryContext() (context.Context, context.CancelFunc) {
+	daemon.CaptureOutput()
+	daemon.HandleSignals(func() {})
+	return signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 }
 
 // usageError appends the relevant help command to a command-line error. It drops the exit code that

@@ -8,10 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"os/signal"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/cluster/recovery"
@@ -38,7 +36,7 @@ func (c *recoverCmd) Run(out output) error {
 	if err != nil {
 		return err
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := recoveryContext()
 	defer stop()
 	return c.recover(ctx, cfg, out.logger(cfg.Log), out)
 }

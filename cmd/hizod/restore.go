@@ -9,10 +9,8 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/term"
@@ -51,7 +49,7 @@ func (c *restoreCmd) Run(out output) error {
 	if err != nil {
 		return err
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := recoveryContext()
 	defer stop()
 	return c.restore(ctx, cfg, out.logger(cfg.Log), out)
 }
@@ -321,7 +319,11 @@ Verify the audit log from now on with this trust file:
 `, cfg.DataDir, c.Config)
 	result := fields{"node": cfg.Node, "trust": trust.String(), "audit_record": done.Record, "lost_records": done.Lost}
 	if c.TrustOutput == "" {
-		return out.print(result, "%s\n", trust.String())
+		if err := out.print(result, "%s\n", trust.String()); err != nil {
+			return fmt.Errorf("the cluster is restored, but its trust file was not printed (%w): keep this line: %s",
+				err, trust.String())
+		}
+		return nil
 	}
 	if err := os.WriteFile(c.TrustOutput, []byte(trust.String()+"\n"), 0o644); err != nil {
 		// The trust file could not be written, so print its content.

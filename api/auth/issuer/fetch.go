@@ -27,7 +27,8 @@ import (
 // Limits on key fetches, per issuer. They stop an attacker from flooding an issuer with fetches by
 // sending tokens with unknown key IDs.
 const (
-	fetchTimeout = 5 * time.Second  // total time to fetch the discovery document and the keys
+	fetchTimeout = time.Minute      // total time to fetch the discovery document and the keys
+	loginWait    = 5 * time.Second  // how long a login waits for the issuer; a fetch of keys continues afterwards
 	minInterval  = 10 * time.Second // minimum time between the starts of two fetches
 	// Keys older than freshFor are refetched in the background. Logins use the cached keys
 	// meanwhile.
@@ -113,7 +114,7 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 			return nil, configError("ca", "holds no certificate in PEM")
 		}
 	}
-	dialer := &net.Dialer{Timeout: fetchTimeout}
+	dialer := new(net.Dialer)
 	if !c.Local {
 		dialer.Control = denyLocalAddr
 	}
@@ -174,6 +175,12 @@ var metadataIPv6 = netip.MustParseAddr("fd00:ec2::254")
 // find returns the keys with the given key ID, from the cache if possible. Otherwise it starts a
 // fetch, which all waiting callers share.
 func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error) {
+	return r.findWithin(ctx, kid, loginWait)
+}
+
+// findWithin is like find, but waits for at most the given time.
+func (r *remote) findWithin(ctx context.Context, kid string, wait time.Duration) ([]jose.JSONWebKey, error) {
+	timeout := time.After(wait)
 	for {
 		keys, flight, err := r.lookup(kid)
 		if flight == nil {
@@ -182,6 +189,10 @@ func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error
 		select {
 		case <-flight:
 			r.stopWaiting()
+		case <-timeout:
+			r.stopWaiting()
+			r.markSlow(flight)
+			return nil, reject(NoKeys)
 		case <-ctx.Done():
 			r.stopWaiting()
 			return nil, context.Cause(ctx)
@@ -189,10 +200,19 @@ func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error
 	}
 }
 
-// refresh fetches the keys again and waits for the result. It does nothing if the rate limit on
-// fetches is reached.
-func (r *remote) refresh(ctx context.Context) {
-	_, _ = r.find(ctx, "\xff") // force a cache miss: no key has this ID, because it is not valid UTF-8
+// markSlow counts a running fetch as failed until it completes, so that few logins wait for it.
+func (r *remote) markSlow(flight <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.flight == flight {
+		r.failure = reasonOf(context.DeadlineExceeded)
+	}
+}
+
+// refresh fetches the keys again, and waits for the result for at most the given time. It does
+// nothing if the rate limit on fetches is reached.
+func (r *remote) refresh(ctx context.Context, wait time.Duration) {
+	_, _ = r.findWithin(ctx, "\xff", wait) // force a cache miss: no key has this ID, because it is not valid UTF-8
 }
 
 func (r *remote) discovered() (_ endpoints, fresh bool) {

@@ -22,7 +22,7 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 		return "", err
 	}
 	if p.verifier.verifySignature(ctx, t) != nil {
-		p.remote.refresh(ctx) // the provider may have reused a key ID for a new key
+		p.remote.refresh(ctx, loginWait) // the provider may have reused a key ID for a new key
 		if err := p.verifier.verifySignature(ctx, t); err != nil {
 			return "", err
 		}

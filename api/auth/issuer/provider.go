@@ -73,6 +73,9 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 // CheckDiscovery fetches the provider's discovery document and keys. A *ConfigError says what is
 // missing.
 func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
+	if _, fresh := p.remote.discovered(); !fresh {
+		p.remote.refresh(ctx, fetchTimeout) // a retry would have a new Provider, and so start over
+	}
 	e, err := p.endpoints(ctx)
 	switch why := p.verifier.FetchFailure(); {
 	case why != "":
@@ -89,7 +92,7 @@ func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
 func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
 	e, fresh := p.remote.discovered()
 	if !fresh {
-		p.remote.refresh(ctx)
+		p.remote.refresh(ctx, loginWait)
 		e, _ = p.remote.discovered()
 	}
 	if checkURL("", e.Authorization) != nil || checkURL("", e.Token) != nil {
@@ -190,7 +193,7 @@ func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, 
 // post sends a form with the client's credentials (RFC 6749, section 2.3.1). It does not follow
 // redirects, because that would send the form a second time.
 func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Values, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	ctx, cancel := context.WithTimeout(ctx, loginWait)
 	defer cancel()
 	password := string(p.conf.ClientSecret.Reveal())
 	inForm := slices.Contains(e.AuthMethods, "client_secret_post") &&

@@ -115,8 +115,12 @@ func (s *survey) checkLeases() error {
 
 func (s *survey) checkPipelines() (err error) {
 	for name, p := range s.pipelinesAfter("") {
+		items := []*attention.Item{s.unreadyPipeline(name, &p)}
 		for _, v := range p.Variables {
-			switch item := s.expiringVariable(name, v); {
+			items = append(items, s.expiringVariable(name, v))
+		}
+		for _, item := range items {
+			switch {
 			case item == nil:
 			case s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}):
 				s.add(item)

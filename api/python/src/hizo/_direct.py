@@ -12,7 +12,7 @@ from typing import Any
 
 from . import _composition
 from ._cluster import Cluster
-from ._errors import Error, Invalid, NotFound
+from ._errors import Error, Invalid, NotFound, from_reason, is_denial
 from ._hpke import ExecutionKey
 from ._http import Stream
 from ._reference import Reference, parse
@@ -20,6 +20,7 @@ from ._secret import Fields, Secret
 
 # In seconds.
 _CONSUMER_TTL = 120
+_DENIAL_TIMEOUT = 5
 _LEAVE_TIMEOUT = 3
 _WATCH_SILENCE = 45  # a node sends a comment every 15 s
 
@@ -147,9 +148,21 @@ class _Consumer:
                 return
             for line in stream.lines():
                 message = json.loads(line[5:]) if line.startswith(b"data:") else {}
+                if "details" in message:  # the error that ends the stream
+                    reason = message["details"][0].get("debug", {}).get("reason", "INTERNAL")
+                    self._raise_denial(from_reason(reason, message.get("message", "")))
                 ours = [event for event in message.get("events", ()) if f"{event['vault']}/{event['path']}" == self._secret]
                 if message.get("position") is not None or any(event["kind"] not in ("rotation", "retired") for event in ours):
                     yield 0
+
+    def _raise_denial(self, error: Error) -> None:
+        """Raises error if it is a denial, unless only the token was rejected and a newer one works at once."""
+        if error.reason == "UNAUTHENTICATED":
+            with contextlib.suppress(Error):  # an outage must not hide the rejection
+                self._cluster.call("AuthService/WhoAmI", {}, _DENIAL_TIMEOUT)
+                return
+        if is_denial(error):
+            raise error
 
     def report(self, version: int, note: str) -> None:
         same = version == self._use["version"]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from . import _fork
 from ._cluster import Cluster, read_credential
-from ._errors import Denied, Error, Unavailable
+from ._errors import Denied, Error, Unavailable, is_denial
 from ._http import QUEUE_TIMEOUT, Stream
 from ._secret import Secret
 
@@ -101,8 +101,10 @@ class Workload(Cluster):
             with self._only_login(timeout):  # the token was revoked, or has expired by the cluster's clock
                 if self._token() is token:
                     self._log_in(timeout)
-        except Unavailable as outage:  # such as the rate limit of failed logins, which must not hide the rejection
-            raise rejection from outage
+        except Error as error:
+            if is_denial(error):
+                raise
+            raise rejection from error  # an outage, such as the rate limit of failed logins, must not hide the rejection
         return send()
 
     @contextlib.contextmanager

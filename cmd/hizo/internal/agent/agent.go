@@ -7,6 +7,7 @@
 // Failure model:
 //   - When the agent exits, its files remain. Its consumer registration in the cluster is removed
 //     or goes stale.
+//   - A failed write or reload of a file is retried with backoff, except at startup.
 //   - After a crash, each file has either its old or its new content.
 //   - While the cluster is unreachable, the agent keeps using the last fetched values. The socket
 //     and the cache serve them only up to the pipeline's time limit for offline use.
@@ -49,6 +50,8 @@ type Agent struct {
 	cache *cache // nil if nothing is cached on disk
 
 	files   []*file
+	reloads reloads
+	retry   values.Backoff // for files and reloads that have failed
 	socket  *socket
 	updates chan *values.Set // carries new secret values to the supervised command
 	// receives the secret versions that the command uses; only the latest map is buffered
@@ -80,6 +83,9 @@ type Options struct {
 	Environ []string
 }
 
+// firstRetry is the delay before a failed write or reload is first retried. Tests change it.
+var firstRetry = time.Second
+
 // New creates an agent and opens its cache. It does not contact the cluster.
 func New(opts Options) (*Agent, error) {
 	if opts.Environ == nil {
@@ -90,6 +96,7 @@ func New(opts Options) (*Agent, error) {
 		cfg: opts.Config, source: opts.Source, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
+	a.retry.First = firstRetry
 	a.source = &listeningSource{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
 	for _, f := range opts.Config.Files {
 		a.files = append(a.files, &file{FileConfig: f, environ: opts.Environ})
@@ -110,6 +117,7 @@ func New(opts Options) (*Agent, error) {
 // exits. It returns the exit code of the command.
 func (a *Agent) Run(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithCancel(ctx)
+	defer a.reloads.wait()
 	defer cancel()
 	set, until, err := a.fetchInitial(ctx)
 	if err != nil {
@@ -136,48 +144,87 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
-	if err := a.update(ctx, set, until); err != nil {
-		return 0, err // failing to write a file is fatal only at startup; later failures are logged
+	if err := a.update(set, until); err != nil {
+		return 0, err // failing to write or reload a file is fatal only at startup; later it is retried
 	}
 	if a.processes != nil {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
-	ended := make(chan result, 1)
-	if a.cfg.Command != nil {
-		a.updates = make(chan *values.Set, 1)
-		// Pass the first values like the later ones, so that no variable keeps them in memory.
-		first := make(chan *values.Set, 1)
-		first <- a.cfg.Command.usedValues(set)
-		a.recordUse("command", a.cfg.Command.usedValues(set).Versions())
-		go func() { ended <- a.runCommand(ctx, <-first) }()
-	}
-	news := values.Follow(ctx, a.source, cached, a.note)
-	for {
+	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
+}
+
+// follow delivers each new set of values, beginning with the delivered `set`. Nothing in its loop
+// waits for another process, so that a denial takes effect at once.
+func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values.Set) (int, error) {
+	var ended chan result // nil until the command has started
+	for starting := true; ; {
+		a.startReload(ctx)
+		if starting && a.reloads.running == nil && set.Denied == nil {
+			starting, ended = false, a.startCommand(ctx, set)
+		}
 		select {
 		case <-ctx.Done():
-			if a.cfg.Command == nil {
+			if ended == nil {
 				return 0, nil
 			}
 			r := <-ended
 			return r.code, r.err
 		case r := <-ended:
 			return r.code, r.err
-		case set := <-news:
-			if set == nil {
+		case next := <-news:
+			if next == nil {
 				news = nil
 				continue
 			}
-			a.updateCache(set)
-			if err := a.update(ctx, set, time.Time{}); err != nil {
-				a.log.Error("some outputs could not be updated", slog.Any("error", err))
-			}
+			set = next
+			a.retry.Reset()
+			a.retryAfter(errors.Join(a.updateCache(set), a.update(set, time.Time{})))
 			if a.updates != nil {
 				values.Replace(a.updates, a.cfg.Command.usedValues(set))
 			}
+		case <-a.retry.Due:
+			err := a.updateFiles(set)
+			if set.Denied != nil { // retry only the cache's removal: a later write would extend its expiry
+				err = errors.Join(err, a.updateCache(set))
+			}
+			a.retryAfter(err)
+		case err := <-a.reloads.result:
+			if err = a.finishReload(err); err != nil && starting && ctx.Err() == nil {
+				return 0, err
+			}
+			a.retryAfter(err)
 		case versions := <-a.used:
 			a.recordUse("command", versions)
 		}
+	}
+}
+
+// startCommand starts the command, and returns a channel for its outcome. It returns nil if there
+// is no command.
+func (a *Agent) startCommand(ctx context.Context, set *values.Set) chan result {
+	if a.cfg.Command == nil {
+		return nil
+	}
+	a.updates = make(chan *values.Set, 1)
+	// Pass the first values like the later ones, so that no variable keeps them in memory.
+	first, ended := make(chan *values.Set, 1), make(chan result, 1)
+	first <- a.cfg.Command.usedValues(set)
+	a.recordUse("command", a.cfg.Command.usedValues(set).Versions())
+	go func() { ended <- a.runCommand(ctx, <-first) }()
+	return ended
+}
+
+func (a *Agent) logFailure(err error) {
+	if err != nil {
+		a.log.Error("some outputs could not be updated", slog.Any("error", err))
+	}
+}
+
+// retryAfter schedules another update of the files, unless err is nil.
+func (a *Agent) retryAfter(err error) {
+	if a.logFailure(err); err != nil {
+		a.retry.Failed()
 	}
 }
 
@@ -231,14 +278,14 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		set, err := a.source.Fetch(ctx)
 		if err == nil {
-			a.updateCache(set)
+			a.logFailure(a.updateCache(set))
 			return set, time.Time{}, nil
 		}
 		if values.IsDenial(err) { // remove what an earlier run has left on disk
 			denied := &values.Set{Denied: err}
-			a.updateCache(denied)
+			err = errors.Join(err, a.updateCache(denied))
 			for _, f := range a.files {
-				_, failed := f.update(ctx, denied)
+				_, failed := f.update(denied)
 				err = errors.Join(err, failed)
 			}
 		}
@@ -263,30 +310,41 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 }
 
 // updateCache writes new values to the cache, or removes the cache after a denial.
-func (a *Agent) updateCache(set *values.Set) {
+func (a *Agent) updateCache(set *values.Set) error {
 	if a.cache == nil {
-		return
+		return nil
 	}
 	if set.Offline == 0 && set.Denied == nil {
 		a.log.Warn("nothing is cached: the pipeline does not allow it (hizo pipeline set --offline)")
 	}
 	if err := a.cache.store(set); err != nil {
-		a.log.Error("cannot cache the values", slog.Any("error", err))
+		return fmt.Errorf("cannot cache the values: %w", err)
 	}
+	return nil
 }
 
-// update delivers new values to the files and the socket. The `until` argument is the expiry time
+// update delivers new values to the socket and the files. The `until` argument is the expiry time
 // of cached values, or zero for freshly fetched values.
-func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) error {
-	if a.socket != nil { // first, because the reload of a file can take long
+func (a *Agent) update(set *values.Set, until time.Time) error {
+	if a.socket != nil {
 		if until.IsZero() && set.Offline > 0 {
 			until = time.Now().Add(set.Offline)
 		}
 		a.socket.update(set, until)
 	}
+	err := a.updateFiles(set)
+	if a.socket != nil {
+		a.recordUse("socket", a.socketValues(set).Versions())
+	}
+	return err
+}
+
+// updateFiles writes or removes the files. It runs no reloads.
+func (a *Agent) updateFiles(set *values.Set) error {
 	var errs []error
 	for _, f := range a.files {
-		changed, err := f.update(ctx, set)
+		first := f.written == nil
+		changed, err := f.update(set)
 		if err != nil {
 			errs = append(errs, &fileError{f.Path, err})
 			continue
@@ -298,10 +356,10 @@ func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) er
 			a.log.Warn("the file contains an unresolved reference: in a template, pass it to the function secret",
 				slog.String("file", f.Path))
 		}
-		a.recordUse("file "+f.Path, f.inUse.Versions())
-	}
-	if a.socket != nil {
-		a.recordUse("socket", a.socketValues(set).Versions())
+		// Until a reload has succeeded, the file's reader still uses the old values.
+		if first || f.removed || !f.reloadDue && a.reloads.running != f {
+			a.recordUse("file "+f.Path, f.written.Versions())
+		}
 	}
 	return errors.Join(errs...)
 }

@@ -223,7 +223,62 @@ func TestStartsWithValuesThatAreStillCurrent(t *testing.T) {
 	}
 }
 
+func retryAfter(t *testing.T, d time.Duration) {
+	before := firstRetry
+	firstRetry = d
+	t.Cleanup(func() { firstRetry = before })
+}
+
+// A denial removes the files while a reload hangs, also the one at startup.
+func TestDenialDoesNotWaitForAReload(t *testing.T) {
+	dir := t.TempDir()
+	src := newSource(set(1, "one", "a"), nil)
+	run(t, configure(t, dir, variables+fmt.Sprintf(`
+files:
+  - path: pw
+    template: '{{variable "PW"}}'
+    reload: {timeout: 1h, command: [/bin/sh, -c, 'echo >%s/began; exec sleep 3600']}
+`, dir)), src)
+	await(t, "the reload", holds(filepath.Join(dir, "began"), "\n"))
+	src.mu.Lock()
+	src.set, src.err = nil, errDenied
+	src.mu.Unlock()
+	src.changed <- struct{}{}
+	await(t, "the removal", func() bool { _, err := os.Stat(filepath.Join(dir, "pw")); return err != nil })
+}
+
+// A failed write and a failed reload are retried without another fetch.
+func TestFailedUpdateIsRetried(t *testing.T) {
+	retryAfter(t, time.Millisecond)
+	dir := t.TempDir()
+	sub, once := filepath.Join(dir, "sub"), filepath.Join(dir, "once")
+	if err := errors.Join(os.Mkdir(sub, 0o700), os.WriteFile(once, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	src := newSource(set(1, "one", "a"), nil)
+	run(t, configure(t, dir, variables+`
+files:
+  - path: sub/pw
+    template: '{{variable "PW"}}'
+    reload: {command: [/bin/sh, -c, 'test -e `+once+` || { touch `+once+`; exit 1; }; echo >>`+dir+`/log']}
+  - {path: other, template: '{{variable "OTHER"}}'}
+`), src)
+	await(t, "the first reload", holds(filepath.Join(dir, "log"), "\n"))
+	src.put(set(2, "one", "a"))
+	src.hears(t, "map[ml/db:2 ml/other:2]") // the startup is over
+	if err := errors.Join(os.RemoveAll(sub), os.Remove(once)); err != nil {
+		t.Fatal(err)
+	}
+	src.put(set(3, "three", "c"))
+	src.hears(t, "map[ml/db:2 ml/other:3]")
+	if err := os.Mkdir(sub, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	src.hears(t, "map[ml/db:3 ml/other:3]")
+}
+
 func TestFilesAreKeptUpToDate(t *testing.T) {
+	retryAfter(t, time.Hour) // the test counts the reloads
 	dir := t.TempDir()
 	pid := filepath.Join(dir, "pid")
 	if err := os.WriteFile(pid, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o600); err != nil {

@@ -26,24 +26,25 @@ import (
 // file is a file that the agent keeps up to date. One goroutine owns it.
 type file struct {
 	FileConfig
-	environ []string // environment of the reload command
-	// digests of the values that were last written to the file and, if Reload is set, successfully
-	// reloaded
-	inUse *values.Set
+	environ []string    // environment of the reload command
+	written *values.Set // digests of the values in the file; empty after its removal, nil at startup
 
-	unresolved bool // whether the content contains a secret reference that was not replaced by its value
+	reloadDue    bool // whether the file has changed since its last reload began
+	reloadFailed bool // whether the last reload failed; the next update makes it due again
+	removed      bool
+	unresolved   bool // whether the content contains a secret reference that was not replaced by its value
 }
 
-// update writes the file and triggers a reload if its content has changed. A failed reload is
-// retried by the next update. If the agent no longer has a value that the template needs, update
-// removes the file, without a reload.
-func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err error) {
+// update writes the file, and sets reloadDue if its reader must reload it. If the agent no longer
+// has a value that the template needs, update removes the file, without a reload.
+func (f *file) update(set *values.Set) (changed bool, err error) {
 	content, err := f.template.Render(set)
 	if err != nil && f.lacksValue(set) {
 		if err := os.Remove(f.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return false, err
 		}
-		if f.inUse = (&values.Set{}); set.Denied != nil {
+		f.written, f.removed, f.reloadDue, f.reloadFailed = &values.Set{}, true, false, false
+		if set.Denied != nil {
 			return false, nil
 		}
 	}
@@ -56,15 +57,8 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	if err != nil {
 		return false, err
 	}
-	// Trigger a reload if the content changed or an earlier reload failed. f.inUse holds the values
-	// of the last successful update, and is nil at startup.
-	failedBefore := f.inUse != nil && len(f.usedValues(set).Changed(f.inUse)) > 0
-	if f.Reload != nil && (changed || failedBefore) {
-		if err := f.Reload.run(ctx, f.environ); err != nil {
-			return changed, fmt.Errorf("reload: %w", err)
-		}
-	}
-	f.inUse = f.usedValues(set)
+	f.reloadDue = f.Reload != nil && (f.reloadDue || changed || f.reloadFailed)
+	f.written, f.removed, f.reloadFailed = f.usedValues(set), false, false
 	return changed, nil
 }
 

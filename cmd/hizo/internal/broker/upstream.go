@@ -71,10 +71,14 @@ func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
 // watch continuously asks the cluster to confirm that access to the upstream is still granted.
 func (u *upstream) watch() {
 	var have upstreams.State // starts as the zero value, so that the first Await returns immediately
+	var rejection error      // the previous call's denial, if that was not final
 	for pause := retryFirst; u.b.baseCtx.Err() == nil; {
 		asked := time.Now()
 		state, err := u.handle.Await(u.b.baseCtx, have)
-		have = state
+		if err != nil && rejection != nil && u.b.baseCtx.Err() == nil {
+			err = rejection // an outage or a local error must not hide it
+		}
+		have, rejection = state, nil
 		switch {
 		case err == nil:
 			u.handleGrant(state, asked)
@@ -85,6 +89,8 @@ func (u *upstream) watch() {
 			u.b.cfg.Cluster.DiscardToken(err) // only now, so that a slow login does not keep sessions open
 			values.Sleep(u.b.baseCtx, pause)
 			pause = min(2*pause, retryMax)
+		default:
+			rejection = err
 		}
 	}
 }

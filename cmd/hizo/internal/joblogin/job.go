@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -17,24 +18,35 @@ import (
 func (c *Job) byCertificate(
 	ctx context.Context, cfg *client.Config, load func(context.Context) (*tls.Certificate, error),
 ) error {
-	first, err := load(ctx)
-	if err != nil {
+	t, separate := c.tokens, *cfg
+	var loaded atomic.Pointer[tls.Certificate]
+	// first returns the certificate for the first login. It may expire while the agent waits
+	// through an outage.
+	first := func(ctx context.Context) (*tls.Certificate, error) {
+		if cert := loaded.Load(); cert != nil && (cert.Leaf == nil || !t.now().After(cert.Leaf.NotAfter)) {
+			return cert, nil
+		}
+		cert, err := load(ctx)
+		loaded.Store(cert)
+		return cert, err
+	}
+	if _, err := first(ctx); err != nil && !(c.RetriesLogin && client.IsOutage(err)) {
 		return err
 	}
 	// The first login uses the job's main connection. Later logins use a separate connection,
 	// because they need a new TLS handshake.
-	t, separate := c.tokens, *cfg
 	cfg.Certificate = func() (*tls.Certificate, error) {
 		if t.loggedIn.Load() {
 			return &tls.Certificate{}, nil
 		}
-		if first.Leaf != nil && t.now().After(first.Leaf.NotAfter) { // the agent has waited through an outage
-			return load(context.WithoutCancel(ctx))
-		}
-		return first, nil
+		return first(context.WithoutCancel(ctx))
 	}
-	t.credential = func(context.Context) (*hizov1.StartRequest, error) {
-		if isSVID(first) {
+	t.credential = func(ctx context.Context) (*hizov1.StartRequest, error) {
+		cert, err := first(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if isSVID(cert) {
 			svid := &hizov1.LoginSPIFFERequest{Workload: c.As}
 			return &hizov1.StartRequest{Login: &hizov1.StartRequest_Spiffe{Spiffe: svid}}, nil
 		}
@@ -43,7 +55,11 @@ func (c *Job) byCertificate(
 	}
 	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		if t.token == "" {
-			return loginCertificate(ctx, t.auth, first, c.As, 0)
+			cert, err := first(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return loginCertificate(ctx, t.auth, cert, c.As, 0)
 		}
 		cert, err := load(ctx)
 		if err != nil {

@@ -21,6 +21,8 @@ import (
 
 	"github.com/spiffe/go-spiffe/v2/svid/jwtsvid"
 	"github.com/spiffe/go-spiffe/v2/workloadapi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -139,14 +141,28 @@ func fetchSVID(ctx context.Context) (*tls.Certificate, error) {
 	defer cancel()
 	svid, err := workloadapi.FetchX509SVID(ctx)
 	if err != nil {
-		return nil, fmt.Errorf(
-			"no X.509-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+		return nil, spiffeError("X.509-SVID", err)
 	}
 	cert := &tls.Certificate{PrivateKey: svid.PrivateKey, Leaf: svid.Certificates[0]}
 	for _, c := range svid.Certificates {
 		cert.Certificate = append(cert.Certificate, c.Raw)
 	}
 	return cert, nil
+}
+
+// platformOutage returns an error for which client.IsOutage is true. It is for a platform that
+// cannot issue the job's identity just now, which says nothing about the job's access.
+func platformOutage(format string, args ...any) error {
+	return &client.Error{Reason: client.ReasonUnreachable, Code: codes.Unavailable, Message: fmt.Sprintf(format, args...)}
+}
+
+// spiffeError describes an error of the SPIFFE Workload API.
+func spiffeError(what string, err error) error {
+	switch status.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Internal:
+		return platformOutage("no %s came from the SPIFFE Workload API: %v: check that the SPIFFE agent runs", what, err)
+	}
+	return fmt.Errorf("no %s came from the SPIFFE Workload API: %w: check that this workload is registered", what, err)
 }
 
 var errNoWorkloadAPI = errors.New("the address of the SPIFFE Workload API is missing: set SPIFFE_ENDPOINT_SOCKET, for example to unix:///run/spire/agent.sock")
@@ -192,8 +208,7 @@ func (w *Federated) token(ctx context.Context, s *cli.Session, cfg client.Config
 	defer cancel()
 	svid, err := workloadapi.FetchJWTSVID(ctx, jwtsvid.Params{Audience: audience})
 	if err != nil {
-		return "", fmt.Errorf(
-			"no JWT-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+		return "", spiffeError("JWT-SVID", err)
 	}
 	return svid.Marshal(), nil
 }
@@ -245,9 +260,12 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	req.Header.Set("Accept", "application/json")
 	resp, err := outbound.New(outbound.Config{Proxy: true, MaxBody: 4 * maxIdentity}).RoundTrip(req)
 	if err != nil {
-		return "", fmt.Errorf("no token came from GitHub: %w", err)
+		return "", platformOutage("no token came from GitHub: %v", err)
 	}
 	defer resp.Body.Close()
+	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusTooManyRequests {
+		return "", platformOutage("no token came from GitHub (HTTP %d): try again later", resp.StatusCode)
+	}
 	if resp.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("no token came from GitHub (HTTP %d): check the job's permissions", resp.StatusCode)
 	}
@@ -255,6 +273,9 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 		Value string `json:"value"`
 	}
 	body, err := io.ReadAll(resp.Body)
+	if err != nil && !errors.Is(err, outbound.ErrTooLarge) {
+		return "", platformOutage("no token came from GitHub: %v", err)
+	}
 	if err != nil || json.Unmarshal(body, &response) != nil {
 		return "", errors.New("no token came from GitHub: its response is malformed")
 	}
@@ -313,6 +334,11 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 			t.renew = now.Add(retryLogin)
 			return t.token, nil
 		}
+		if t.token != "" && ctx.Err() == nil && !client.IsOutage(err) && !client.IsDenial(err) {
+			// The token has expired and the credential is unusable, so the job could never learn
+			// of a revocation.
+			err = fmt.Errorf("%w: %w", client.ErrNoToken, err)
+		}
 		return "", err
 	}
 	return t.token, nil
@@ -328,6 +354,10 @@ type Job struct {
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Leave the identity that GitHub, GitLab, Kubernetes or SPIFFE gives this job in the command's environment. The command can then log in as this workload."`
 
+	// RetriesLogin is set by a caller that waits through outages. An outage then does not make
+	// Connect fail, and the next call logs in.
+	RetriesLogin bool `kong:"-"`
+
 	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
 }
 
@@ -341,7 +371,9 @@ func (c *Job) InheritedEnv() []string {
 func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	cl, err := c.newClient(s)
 	if err == nil && c.tokens != nil {
-		_, err = c.tokens.get(s.Ctx)
+		if _, err = c.tokens.get(s.Ctx); c.RetriesLogin && client.IsOutage(err) {
+			err = nil
+		}
 	}
 	return cl, err
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -37,8 +38,23 @@ func TestWorkloadTokensStayAlive(t *testing.T) {
 	} {
 		now, failing = now.Add(step.after), step.failing
 		got, err := tokens.get(t.Context())
-		if got != step.want || (err == nil) != (step.want != "") {
+		if got != step.want || (err == nil) != (step.want != "") || err != nil && !client.IsDenial(err) {
 			t.Errorf("after %v: %q, %v; want %q", step.after, got, err, step.want)
+		}
+	}
+}
+
+// A platform that is down is an outage, which the agent waits through.
+func TestPlatformThatIsDown(t *testing.T) {
+	t.Setenv("SPIFFE_ENDPOINT_SOCKET", "unix:///nonexistent/agent.sock")
+	t.Setenv("ACTIONS_ID_TOKEN_REQUEST_URL", "https://127.0.0.1:1")
+	t.Setenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "x")
+	_, x509 := fetchSVID(t.Context())
+	_, jwt := (&Federated{SPIFFEJWT: true, Audience: "a"}).token(t.Context(), nil, client.Config{})
+	_, github := githubToken(t.Context(), "a")
+	for _, err := range []error{x509, jwt, github} {
+		if !client.IsOutage(err) {
+			t.Errorf("not an outage: %v", err)
 		}
 	}
 }

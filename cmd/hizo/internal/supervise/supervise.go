@@ -66,6 +66,9 @@ type supervision struct {
 	pending *values.Set // newer values that have not been delivered to the command yet
 	denied  error       // why the cluster denies the values; nil while it grants them
 
+	unwritten *values.Set // newest values, if the files could not be updated to them
+	retry     values.Backoff
+
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
 	ending    bool              // whether a termination signal arrived during a restart
@@ -106,6 +109,8 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 				continue
 			}
 			s.changed(set)
+		case <-s.retry.Due:
+			s.changed(s.unwritten)
 		case <-s.splay:
 			s.splay = nil
 			s.applyPending(ctx)
@@ -157,10 +162,8 @@ func (s *supervision) recordUse(set *values.Set) {
 
 // changed schedules the reaction to new values.
 func (s *supervision) changed(set *values.Set) {
-	if set.Denied != nil || s.denied != nil { // remove or restore the files without a delay
-		if err := s.Job.Update(set); err != nil {
-			s.Note("hizo: cannot update the files with secrets: %v", err)
-		}
+	if set.Denied != nil || s.denied != nil || s.unwritten != nil { // remove or restore the files without a delay
+		s.updateFiles(set)
 	}
 	if s.denied = set.Denied; s.denied != nil {
 		s.pending, s.splay = nil, nil
@@ -179,6 +182,21 @@ func (s *supervision) changed(set *values.Set) {
 	}
 }
 
+// updateFiles replaces or removes the secret files. If that fails, it schedules a retry and returns
+// false.
+func (s *supervision) updateFiles(set *values.Set) bool {
+	err := s.Job.Update(set)
+	if err == nil {
+		s.unwritten = nil
+		s.retry.Reset()
+		return true
+	}
+	if s.unwritten = set; s.retry.Failed() {
+		s.Note("hizo: cannot update the files with secrets (%v): retrying", err)
+	}
+	return false
+}
+
 // startSplay starts the timer for the random delay (the splay) before reacting to a change.
 func (s *supervision) startSplay() {
 	if s.Splay <= 0 {
@@ -192,7 +210,7 @@ func (s *supervision) startSplay() {
 // s.pending.
 func (s *supervision) applyPending(ctx context.Context) {
 	set := s.pending
-	if set == nil {
+	if set == nil || s.unwritten != nil { // the retry of the files schedules the reaction again
 		return
 	}
 	digests := set.Digests()
@@ -203,9 +221,7 @@ func (s *supervision) applyPending(ctx context.Context) {
 		return
 	}
 	s.pending = nil
-	if err := s.Job.Update(set); err != nil {
-		s.Note("hizo: changed: %s, but the files can't be written (%v): the command continues with the old values",
-			names, err)
+	if !s.updateFiles(set) {
 		return
 	}
 	if s.OnChange.Kind == Exec {

@@ -101,6 +101,7 @@ func set(version uint32, pw, file string) *values.Set {
 // run is a call to Run that a test has started.
 type run struct {
 	t      *testing.T
+	dir    string
 	news   chan *values.Set
 	out    *bufio.Reader
 	ended  chan struct{}
@@ -119,7 +120,8 @@ func start(t *testing.T, mode string, cfg supervise.Config) *run {
 		t.Fatal(err)
 	}
 	x := &run{t: t, news: make(chan *values.Set), out: bufio.NewReader(r), ended: make(chan struct{})}
-	cfg.Job = &job{dir: t.TempDir(), mode: mode}
+	x.dir = t.TempDir()
+	cfg.Job = &job{dir: x.dir, mode: mode}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{Out: w, Err: w})
 	cfg.First, cfg.Updates = set(1, "one", "uno"), x.news
 	cfg.Output = w
@@ -359,4 +361,20 @@ func TestParseReaction(t *testing.T) {
 			t.Errorf("%q: %+v", bad, got)
 		}
 	}
+}
+
+func TestFailedWriteIsRetried(t *testing.T) {
+	x := start(t, "plain", supervise.Config{})
+	x.line("run one uno")
+	if err := os.RemoveAll(x.dir); err != nil {
+		t.Fatal(err)
+	}
+	x.news <- set(2, "one", "due")
+	for x.noted("cannot update the files") == 0 {
+		time.Sleep(2 * time.Millisecond)
+	}
+	if err := os.Mkdir(x.dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	x.uses("db@1 file@1", "db@2 file@2")
 }

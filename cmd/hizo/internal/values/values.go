@@ -2,6 +2,7 @@
 package values
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -296,6 +297,25 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return false
 	}
 }
+
+// Backoff schedules the retries of a local operation, such as writing a file, for a select loop.
+// The delay doubles from a second to a minute. The zero value has no retry scheduled.
+type Backoff struct {
+	Due   <-chan time.Time // receives when the retry is due
+	First time.Duration    // first delay; 0 means a second
+	pause time.Duration
+}
+
+// Failed schedules the next retry. It reports whether this is the first failure since Reset.
+func (b *Backoff) Failed() (first bool) {
+	first = b.pause == 0
+	b.pause = max(min(2*b.pause, retryMax), cmp.Or(b.First, retryFirst))
+	b.Due = time.After(b.pause)
+	return first
+}
+
+// Reset cancels the retry.
+func (b *Backoff) Reset() { b.Due, b.pause = nil, 0 }
 
 // Acknowledger tells the cluster which secret versions are in use. It retries the newest report
 // until the report succeeds.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/api/hizov1"
 )
 
 // watchSecrets is the maximum number of secrets in one watch.
@@ -98,21 +97,11 @@ func (c *Cluster) open(secrets []string) *stream {
 
 // read forwards the changes of one watch. If the watch fails, the error is the last item.
 func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.WatchConfig) {
-	for again := true; again; {
-		again = false
-		began := false
-		for change, err := range cluster.Watch(ctx, cfg) {
-			// A watch closes when its token expires. Reopen it, because the client may have a newer
-			// token.
-			if again = began && client.IsReason(err, hizov1.ReasonUnauthenticated); again {
-				break
-			}
-			began = true
-			select {
-			case s.changes <- watchEvent{change, cfg.Pipeline, cfg.Secrets, err}:
-			case <-ctx.Done():
-				return
-			}
+	for change, err := range cluster.Watch(ctx, cfg) {
+		select {
+		case s.changes <- watchEvent{change, cfg.Pipeline, cfg.Secrets, err}:
+		case <-ctx.Done():
+			return
 		}
 	}
 }

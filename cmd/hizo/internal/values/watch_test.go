@@ -2,12 +2,15 @@ package values_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -85,4 +88,37 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 	c.Put("ml", path(511), "f", "new")
 	must(nil, src.Await(ctx))
 	must(nil, src.Close(ctx))
+}
+
+// After the cluster has rejected the token, no failure of the token source hides that.
+func TestRejectionOutlivesAFailingTokenSource(t *testing.T) {
+	c := apitest.StartAny(t, apitest.Options{})
+	for i, failure := range []error{errors.New("no JWT"), &client.Error{Reason: hizov1.ReasonRateLimited}} {
+		session := c.User(fmt.Sprintf("u%d", i), "SecurityEngineer")
+		var broken atomic.Bool
+		cl, err := client.New(client.Config{
+			Addrs: []string{c.Addr(c.Leader().ID)}, CA: c.CA, Token: func(context.Context) (string, error) {
+				if broken.Load() {
+					return "", failure
+				}
+				return session.Token, nil
+			},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cl.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for _, err = range cl.Watch(ctx, client.WatchConfig{Injectable: true}) {
+			if err == nil && !broken.Swap(true) {
+				if _, err := session.Auth().Logout(ctx, &hizov1.LogoutRequest{}); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		if !broken.Load() || !client.IsReason(err, hizov1.ReasonUnauthenticated) {
+			t.Errorf("%v: the watch ended with %v", failure, err)
+		}
+	}
 }

@@ -65,6 +65,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
+	c.RetriesLogin = true
 	source, err := c.NewSource(s, job, true)
 	if err != nil {
 		return err

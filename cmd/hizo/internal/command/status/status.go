@@ -36,8 +36,7 @@ func (Cmd) Run(s *cli.Session, cl *client.Client) error {
 	if err == nil {
 		return show(s, overview)
 	}
-	if s.Ctx.Err() != nil || client.IsReason(err, hizov1.ReasonUnauthenticated) ||
-		client.IsReason(err, hizov1.ReasonPermissionDenied) {
+	if s.Ctx.Err() != nil || ctx.Err() == nil && !client.IsOutage(err) {
 		return err
 	}
 	var nodes []cli.NodeStatus

@@ -1,0 +1,26 @@
+package sink
+
+import (
+	"context"
+	"testing"
+	"time"
+)
+
+// On any link that carries one record in time, batches settle at a size that arrives.
+func TestPaceAdaptsToTheLink(t *testing.T) {
+	var p pace
+	for _, perRecord := range []time.Duration{30 * time.Millisecond, time.Second, 9 * time.Second, time.Millisecond} {
+		for i := range 30 {
+			n, took, err := p.limit(), time.Duration(p.limit())*perRecord, error(nil)
+			if took >= networkTimeout {
+				took, err = networkTimeout, context.DeadlineExceeded
+			}
+			if p.observe(n, took, err); err != nil && i >= 10 {
+				t.Fatalf("%v per record: a batch of %d still times out", perRecord, n)
+			}
+		}
+	}
+	if p.limit() != batchRecords {
+		t.Errorf("a fast link gets batches of %d", p.limit())
+	}
+}
