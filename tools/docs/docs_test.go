@@ -172,7 +172,7 @@ func userTexts(t *testing.T) map[string]string {
 		var s scanner.Scanner
 		s.Init(token.NewFileSet().AddFile(name, -1, len(source)), []byte(source), nil, 0)
 		for _, kind, text := s.Scan(); kind != token.EOF; _, kind, text = s.Scan() {
-			if kind == token.STRING && strings.Count(text, " ") > 1 {
+			if kind == token.STRING && strings.Contains(text, " ") {
 				texts[name] += text + "\n"
 			}
 		}
@@ -188,6 +188,22 @@ func TestStandardTerms(t *testing.T) {
 			for _, found := range pattern.FindAllString(foreignPhrases.ReplaceAllString(text, ""), -1) {
 				t.Errorf("%s: instead of %q, write: %s", name, found, instead)
 			}
+		}
+	}
+}
+
+func TestTroubleshootingQuotesRealMessages(t *testing.T) {
+	var messages strings.Builder
+	for name, text := range userTexts(t) {
+		if strings.HasSuffix(name, ".go") {
+			messages.WriteString(text)
+		}
+	}
+	const name = "docs/operate/troubleshooting.md"
+	for _, h := range regexp.MustCompile(`(?m)^### (.*)$`).FindAllStringSubmatch(read(t, name)[name], -1) {
+		// One message comes from Go's standard library.
+		if !strings.Contains(messages.String(), h[1]) && h[1] != "certificate signed by unknown authority" {
+			t.Errorf("no message contains %q", h[1])
 		}
 	}
 }
