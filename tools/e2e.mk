@@ -6,7 +6,7 @@
 CHAOS_PACKAGES := softhsm2 iproute2 nftables redis-server
 
 .PHONY: chaos-tools
-chaos-tools: hizod
+chaos-tools: build
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
 	$(GO) build -o $(TOOLS)/chaos ./chaos/run
 	$(GO) run ./chaos/probed -o $(TOOLS)/hizod-probed

@@ -176,12 +176,13 @@ type call struct {
 	// `rejected` maps node addresses to the non-retryable errors that those nodes returned.
 	rejected    map[string]*Error
 	unreachable map[string]*ConnectError // connection errors, by node address
+	redirected  map[string]bool          // addresses of the nodes that have sent the call elsewhere
 }
 
 func (c *Client) newCall(ctx context.Context, method string) *call {
 	k := &call{
 		c: c, method: method, started: time.Now(), tried: map[string]bool{}, rejected: map[string]*Error{},
-		unreachable: map[string]*ConnectError{},
+		unreachable: map[string]*ConnectError{}, redirected: map[string]bool{},
 	}
 	k.queueDeadline = k.started.Add(c.cfg.QueueTimeout)
 	if md, ok := metadata.FromOutgoingContext(ctx); ok {
@@ -376,7 +377,7 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		}
 		return e
 	case tryOtherNode:
-		k.notLeader = e
+		k.notLeader, k.redirected[addr] = e, true
 		k.c.forgetLeader(addr)
 		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
 	case retryLater:

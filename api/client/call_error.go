@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 
@@ -46,6 +47,13 @@ func (k *call) giveUpError(cause error) error {
 	if k.notLeader != nil && (away || barrier != nil || cut && k.notLeader.Metadata[hizov1.InfoLeaderAddr] == "") {
 		e, ok = k.notLeader, true // "no leader" is more helpful than the error of the last node tried
 	}
+	if ok && e.Reason == hizov1.ReasonNotLeader && barrier == nil && k.awaitsLeader() {
+		return &Error{
+			Reason: ReasonTimeout, Code: codeOf(cause), cause: cause,
+			Message: fmt.Sprintf("the leader %s did not respond in time: it is overloaded or hangs, or the network to it is slow or blocked; try again, or allow more time",
+				e.Metadata[hizov1.InfoLeaderAddr]),
+		}
+	}
 	if ok && classifyError(e) != ambiguous {
 		if e.Reason == hizov1.ReasonNotLeader {
 			e.Message = fmt.Sprintf("the cluster has no leader that can be reached (%d attempts, the last at %s): check that a majority of the nodes is running and that they can reach each other", k.attempts, e.Node)
@@ -62,15 +70,31 @@ func (k *call) giveUpError(cause error) error {
 		e.cause = errors.Join(cause, e.cause)
 		return e
 	}
-	code := codes.DeadlineExceeded
-	if errors.Is(cause, context.Canceled) {
-		code = codes.Canceled
-	}
 	return &Error{
-		Reason: ReasonTimeout, Code: code, cause: errors.Join(cause, k.last),
+		Reason: ReasonTimeout, Code: codeOf(cause), cause: errors.Join(cause, k.last),
 		Message: fmt.Sprintf("no response in time after %d attempts (last: %v): try again, or allow more time",
 			k.attempts, k.last),
 	}
+}
+
+// codeOf returns the code of a call whose context has ended with the given error.
+func codeOf(cause error) codes.Code {
+	if errors.Is(cause, context.Canceled) {
+		return codes.Canceled
+	}
+	return codes.DeadlineExceeded
+}
+
+// awaitsLeader reports whether the last redirect names a leader that has neither failed nor
+// redirected the call itself. That leader may just be slow.
+func (k *call) awaitsLeader() bool {
+	if k.notLeader == nil || k.c.pinned {
+		return false
+	}
+	leader := k.notLeader.Metadata[hizov1.InfoLeaderAddr]
+	addrs := k.c.addresses(leader)
+	return len(addrs) > 0 && !slices.Contains(k.gone, leader) &&
+		!slices.ContainsFunc(addrs, func(a string) bool { return k.redirected[a] })
 }
 
 // leaderUnreachableError explains why the client cannot reach the leader that the nodes redirect

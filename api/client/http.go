@@ -1,28 +1,20 @@
 package client
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"crypto/tls"
-	"encoding/base64"
-	"encoding/json"
-	"io"
-	"net"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
-	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/hizo/hizo/api/client/internal/unary"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A job that makes only one call uses the Connect protocol over HTTP/1.1 instead of gRPC
@@ -34,9 +26,6 @@ func isOnlyCall(request any) bool {
 	start, ok := request.(*hizov1.StartRequest)
 	return ok && !start.GetIssueToken()
 }
-
-// maxResponse is the maximum size of a response in bytes, as in gRPC.
-const maxResponse = 4 << 20
 
 // httpConn is an HTTP/1.1 connection that belongs to one call.
 type httpConn struct {
@@ -109,7 +98,7 @@ func (h *httpConn) invoke(
 		req.Header.Set("Connect-Timeout-Ms", strconv.FormatInt(max(1, time.Until(deadline).Milliseconds()), 10))
 	}
 	defer context.AfterFunc(ctx, h.close)()
-	resp, data, err := h.roundTrip(req, silence)
+	resp, data, err := unary.RoundTrip(h.tls, req, silence)
 	if err != nil || resp.Close {
 		h.close()
 	}
@@ -121,68 +110,10 @@ func (h *httpConn) invoke(
 	}
 	header := metadata.MD{hizov1.MetaNotice: resp.Header.Values(hizov1.MetaNotice)}
 	if resp.StatusCode != http.StatusOK {
-		return header, statusOf(resp, data)
+		return header, unary.StatusOf(resp, data)
 	}
 	if proto.Unmarshal(data, reply.(proto.Message)) != nil {
 		return header, status.Error(codes.Internal, "the response is malformed")
 	}
 	return header, nil
-}
-
-func (h *httpConn) roundTrip(req *http.Request, silence time.Duration) (*http.Response, []byte, error) {
-	// Buffer the request, so that the headers and the body are sent in one TLS record.
-	var out bytes.Buffer
-	defer func() { clear(out.Bytes()) }()
-	if err := req.Write(&out); err != nil {
-		return nil, nil, err
-	}
-	if _, err := h.tls.Write(out.Bytes()); err != nil {
-		return nil, nil, err
-	}
-	in := bufio.NewReader(outbound.LimitConn(idleTimeoutConn{h.tls, silence}, 2*maxResponse))
-	resp, err := http.ReadResponse(in, req)
-	for err == nil && resp.StatusCode == http.StatusContinue { // the node is still working
-		_ = resp.Body.Close()
-		resp, err = http.ReadResponse(in, req)
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	defer resp.Body.Close()
-	data, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxResponse))
-	return resp, data, err
-}
-
-// idleTimeoutConn is a connection whose reads fail if no data arrives within the timeout.
-type idleTimeoutConn struct {
-	net.Conn
-	timeout time.Duration
-}
-
-func (r idleTimeoutConn) Read(p []byte) (int, error) {
-	_ = r.SetReadDeadline(time.Now().Add(r.timeout))
-	return r.Conn.Read(p)
-}
-
-// statusOf converts an error response of the Connect protocol to a gRPC status error.
-func statusOf(resp *http.Response, body []byte) error {
-	var e struct {
-		Code, Message string
-		Details       []struct{ Type, Value string }
-	}
-	if json.Unmarshal(body, &e) != nil {
-		return status.Errorf(codes.Unknown, "unexpected HTTP status %s", resp.Status)
-	}
-	s := &spb.Status{Code: int32(codes.Unknown), Message: e.Message}
-	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
-		if strings.EqualFold(code.String(), strings.ReplaceAll(e.Code, "_", "")) {
-			s.Code = int32(code)
-		}
-	}
-	for _, d := range e.Details {
-		if value, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(d.Value, "=")); err == nil {
-			s.Details = append(s.Details, &anypb.Any{TypeUrl: "type.googleapis.com/" + d.Type, Value: value})
-		}
-	}
-	return status.ErrorProto(s)
 }

@@ -102,6 +102,22 @@ func TestSearchForALeaderIsNotExtended(t *testing.T) {
 	})
 }
 
+// A follower names the leader, and the call ends before the leader has accepted a connection.
+func TestSlowLeaderIsNotReportedAsMissing(t *testing.T) {
+	for _, timeout := range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			ca := newAuthority(t)
+			leader := newVirtualNode(t, ca, ok)
+			leader.dial = func(ctx context.Context) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() }
+			follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
+			c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = timeout }, follower, leader)
+			if err := whoAmI(t, c); !client.IsReason(err, client.ReasonTimeout) {
+				t.Errorf("after %v: %v", timeout, err)
+			}
+		})
+	}
+}
+
 // deafConn stops receiving once `deaf` is set, like a connection to a machine that lost power.
 type deafConn struct {
 	net.Conn

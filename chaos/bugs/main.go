@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hizo/hizo/chaos/fault"
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
@@ -30,6 +31,7 @@ type bug struct {
 	// a violation.
 	test    []string
 	faults  string
+	needs   fault.Need // what the faults need of Probes and Disks
 	nodes   int
 	says    string // regular expression that the test failure or the reported violation must match
 	seeds   int    // maximum number of chaos runs to try before the bug counts as missed
@@ -94,6 +96,9 @@ func (e *missedError) Error() string { return "not caught: " + e.why }
 // path of the JSON file.
 func (b bug) overlay(o options, dir string) (string, error) {
 	var edits []overlay.Edit
+	if b.needs&fault.Probes != 0 {
+		edits = append(edits, overlay.Probes...)
+	}
 	for _, e := range b.edits {
 		edits = append(edits, overlay.Edit{File: e.file, Old: e.old, New: e.new})
 	}
@@ -120,7 +125,7 @@ func (b bug) hunt(ctx context.Context, o options) (string, error) {
 		return b.huntByTest(ctx, o, overlay, says)
 	}
 	if out, err := goTool(ctx, o, "build", "-trimpath", "-ldflags", "-s -w", "-overlay", overlay, "-o", dir,
-		"./cmd/hizod", "./chaos/run"); err != nil {
+		"./cmd/hizod", "./cmd/hizo", "./chaos/run"); err != nil {
 		return "", fmt.Errorf("the broken build does not build: %w\n%s", err, out)
 	}
 	if o.checkOnly {
@@ -128,9 +133,15 @@ func (b bug) hunt(ctx context.Context, o options) (string, error) {
 	}
 	for seed := 1; seed <= max(b.seeds, 1); seed++ {
 		cmd := exec.CommandContext(ctx, filepath.Join(dir, "run"), "-require", "-hizod", filepath.Join(dir, "hizod"),
-			"-dir", dir,
+			"-hizo", filepath.Join(dir, "hizo"), "-dir", dir,
 			"-seed", fmt.Sprint(seed), "-faults", b.faults, "-nodes", fmt.Sprint(max(b.nodes, 3)), "-duration",
 			fmt.Sprintf("%ds", max(b.seconds, 10)))
+		if b.needs&fault.Probes != 0 {
+			cmd.Args = append(cmd.Args, "-hizod", "", "-probed", filepath.Join(dir, "hizod"))
+		}
+		if b.needs&fault.Disks != 0 {
+			cmd.Args = append(cmd.Args, "-disks", "fuse")
+		}
 		out, err := cmd.CombinedOutput()
 		if _, exited := errors.AsType[*exec.ExitError](err); err != nil && !exited {
 			return "", err

@@ -1,5 +1,7 @@
 package main
 
+import "github.com/hizo/hizo/chaos/fault"
+
 // table lists the planted bugs. Each edit finds its location by matching source text. If that text
 // changes, the edit no longer applies, and the -check flag (run by `make test`) reports an error.
 var table = []bug{
@@ -101,7 +103,7 @@ var table = []bug{
 	},
 	{
 		name: "watch-goes-on-from-now", promise: "a watch that is opened again misses nothing",
-		edits:  []edit{{"api/service/watch/service.go", "	k.at = at\n	if at.History", "	k.at = k.result.Store.EventsEnd()\n	if at.History"}},
+		edits:  []edit{{"api/service/watch/service.go", "	k.at, k.policiesAt = at, at.Index\n	if at.History", "	k.policiesAt = at.Index\n	k.at = k.result.Store.EventsEnd()\n	if at.History"}},
 		faults: "kill-one,kill-all,stop-one,restart-storm", seeds: 3, says: `watch: `,
 	},
 	{
@@ -330,6 +332,41 @@ type AppendGuard struct {
 		name: "journal-keeps-failed-append", promise: "3: an acknowledged write is durable",
 		edits: []edit{{"cluster/logstore/journal.go", "undo := j.skipRecord()", "undo := j.flush()"}},
 		test:  []string{"./cluster/logstore", "-run", "TestFailedJournalWrite"}, says: `the log is|full journal|not found`,
+	},
+	{
+		name: "slow-attempt-restarted", promise: "a retry never discards work in progress",
+		edits:  []edit{{"api/client/call.go", "context.WithDeadline(caller, end)", "context.WithTimeout(caller, min(time.Until(end), time.Second))"}},
+		faults: "slow-cpu", seeds: 2, says: `slow-cpu: a slow command failed`,
+	},
+	{
+		name: "slow-request-cut-off", promise: "the largest put succeeds over a slow link",
+		edits:  []edit{{"api/server/progress.go", "a.authenticated && a.timer.Stop()", "false"}},
+		faults: "slow-link", says: `slow-link: a slow command failed`,
+	},
+	{
+		name: "clock-check-needs-the-seal", promise: "an unsealed cluster serves without its seals",
+		edits:  []edit{{"cluster/internal/clock/clock.go", "	if len(state) > 0 {\n		return mon.ReadSigned(", "	if true {\n		return mon.ReadSigned("}},
+		faults: "seals-kill-leader", needs: fault.Probes, says: `seals-kill-leader: no service`,
+	},
+	{
+		name: "log-waits-for-its-reader", promise: "no host event stops a node",
+		edits:  []edit{{"cmd/hizod/output.go", "c.NewLogger(daemon.Log, level)", "c.NewLogger(os.Stderr, level)"}},
+		faults: "log-blocked", says: `log-blocked: no service`,
+	},
+	{
+		name: "hangup-not-caught", promise: "no host event stops a node",
+		edits:  []edit{{"cmd/internal/daemon/signal.go", "	signal.Notify(hangups, unix.SIGHUP)\n", ""}},
+		faults: "signals", says: `signals: a signal ended`,
+	},
+	{
+		name: "destroy-needs-space", promise: "an administrator can free full disks",
+		edits:  []edit{{"fsm/reserve.go", "*SecretDestroy, ", ""}},
+		faults: "all-disks-full", needs: fault.Disks, says: `all-disks-full: an administrator cannot free space`,
+	},
+	{
+		name: "status-misses-a-dead-node", promise: "status names what is wrong",
+		edits:  []edit{{"api/internal/attention/attention.go", "	case m.UnreachableFor > 0:\n", "	case false:\n"}},
+		faults: "kill-one", says: `kill-one: status does not name`,
 	},
 }
 

@@ -34,6 +34,7 @@ type Faults struct {
 	FailSync  float64 // fraction of fsyncs that fail; their data is lost at the next power loss
 	FailRead  float64 // fraction of reads that fail
 	Full      bool    // whether operations that need space fail with ENOSPC
+	Free      uint64  // if not 0, the free space that statfs(2) reports, in bytes; writes still succeed
 }
 
 // Counts holds the number of faults that the disk has injected so far.

@@ -53,13 +53,14 @@ func (d *Disk) change(ctx context.Context) syscall.Errno {
 	return errno
 }
 
-// Statfs reports no free space if the disk is full.
+// Statfs reports the free space that Faults.Full or Faults.Free asks for.
 func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	errno := n.LoopbackNode.Statfs(ctx, out)
 	n.d.mu.Lock()
 	defer n.d.mu.Unlock()
-	if n.d.faults.Full {
-		out.Bfree, out.Bavail = 0, 0
+	if t := n.d.faults; errno == 0 && (t.Full || t.Free > 0) {
+		out.Bfree = t.Free / uint64(out.Bsize)
+		out.Bavail = out.Bfree
 	}
 	return errno
 }

@@ -38,6 +38,8 @@ func absentNode(ctx context.Context, s *Env) (Lift, error) {
 		return nil, err
 	}
 	snapshots()
+	s.affect(away)
+	s.checkSymptoms(ctx)
 	away.Control.Hold(installing)
 	defer away.Control.Hold("")
 	if err := away.Start(); err != nil {

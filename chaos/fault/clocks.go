@@ -7,17 +7,21 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // clockFaults returns the faults that change nodes' clocks for a while.
 func clockFaults() []Fault {
+	skew := lists(hizov1.NodeClockSkew)
+	skewOrDown := lists(hizov1.NodeClockSkew, hizov1.NodeUnreachable)
+	agree := noSymptoms("the clocks agree; Plan.CheckRepaired checks cluster time afterward")
 	return []Fault{
-		{Name: "clock-one", Needs: Probes, Set: func(ctx context.Context, s *Env) (Lift, error) {
+		{Name: "clock-one", Needs: Probes, Symptoms: skew, Set: func(ctx context.Context, s *Env) (Lift, error) {
 			return stepClock(s, s.clockOffsets()[s.Rand.IntN(6)], s.victim(ctx))
 		}},
-		{Name: "clock-minority", Needs: Probes, Set: wrongMinority},
-		{Name: "clock-all", Needs: Probes, Set: func(_ context.Context, s *Env) (Lift, error) {
+		{Name: "clock-minority", Needs: Probes, Symptoms: skewOrDown, Set: wrongMinority},
+		{Name: "clock-all", Needs: Probes, Symptoms: agree, Set: func(_ context.Context, s *Env) (Lift, error) {
 			// The cluster handles and audits clock jumps above fsm.MaxClockStep (5 minutes)
 			// specially. Test jumps on both sides of that limit.
 			return stepClock(s, []time.Duration{3 * time.Second, 4 * time.Minute, 6 * time.Minute}[s.Rand.IntN(3)],
@@ -40,7 +44,7 @@ func wrongMinority(ctx context.Context, s *Env) (Lift, error) {
 	// Check cluster time only if no other fault is active. Two faults together may affect a
 	// majority of the voters, and cluster time may then follow the wrong clock.
 	before, all := timeAhead(ctx, s.C, nodes)
-	judge := all && s.alone && len(s.C.Destroyed()) == 0
+	judge := all && s.alone
 	start, endErr := s.stopNodes(syscall.SIGKILL, nodes[wrong:minority]...)
 	reset, stepErr := stepClock(s, s.clockOffsets()[s.Rand.IntN(6)], nodes[:wrong]...)
 	return func(ctx context.Context) error {
@@ -81,6 +85,7 @@ func (s *Env) clockOffsets() []time.Duration {
 
 func stepClock(s *Env, by time.Duration, nodes ...*testbed.Node) (Lift, error) {
 	s.Log("%d clocks by %v", len(nodes), by)
+	s.affect(nodes...)
 	before := map[*testbed.Node]uint64{}
 	for _, n := range nodes {
 		before[n] = n.Control.Skewed()

@@ -11,16 +11,18 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // damageFaults returns the faults that corrupt stored data or remove an HSM.
 func damageFaults() []Fault {
-	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Set: hsmGone}}
+	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Symptoms: lists(hizov1.NodeSealFailing), Set: hsmGone}}
 	for _, part := range []string{"log", "journal", "state", "snapshot"} {
-		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Env) (Lift, error) {
-			return flipBits(ctx, s, part)
-		}})
+		list = append(list, Fault{
+			Name: "flipped-" + part, Symptoms: unreachableIfExited,
+			Set: func(ctx context.Context, s *Env) (Lift, error) { return flipBits(ctx, s, part) },
+		})
 	}
 	return list
 }
@@ -54,6 +56,7 @@ func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 		return nil, err
 	}
 	n.AllowExit(true)
+	s.affect(n)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
 		if !n.Running() && n.AllowedExits() > ended {
@@ -133,6 +136,7 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	if err := os.Rename(here, away); err != nil {
 		return nil, fmt.Errorf("take the token away: %w", err)
 	}
+	s.affect(n)
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {

@@ -7,28 +7,33 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/disk"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // diskFaults returns the faults that affect a node's disk.
 func diskFaults() []Fault {
+	fault := func(name string, symptoms Symptoms, set func(context.Context, *Env) (Lift, error)) Fault {
+		return Fault{Name: name, Needs: Disks, Symptoms: symptoms, Set: set}
+	}
 	return []Fault{
-		{Name: "disk-stall", Needs: Disks, Set: diskStall},
-		{Name: "disk-write-errors", Needs: Disks, Set: func(ctx context.Context, s *Env) (Lift, error) {
+		fault("disk-stall", lists(hizov1.NodeLagging, hizov1.NodeUnreachable), diskStall),
+		fault("disk-write-errors", unreachableIfExited, func(ctx context.Context, s *Env) (Lift, error) {
 			share := 0.02 + 0.5*s.Rand.Float64()*s.Rand.Float64()
 			return badDisk(s, s.victim(ctx), disk.Faults{FailWrite: share, FailSync: share})
-		}},
-		{Name: "disk-read-errors", Needs: Disks, Set: diskReadErrors},
-		{Name: "disk-full", Needs: Disks, Set: func(ctx context.Context, s *Env) (Lift, error) {
-			return badDisk(s, s.victim(ctx), disk.Faults{Full: true})
-		}},
-		{Name: "power-loss", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) {
+		}),
+		fault("disk-read-errors", unreachableIfExited, diskReadErrors),
+		fault("disk-full", lists(hizov1.NodeDiskLow, hizov1.NodeUnreachable),
+			func(ctx context.Context, s *Env) (Lift, error) {
+				return badDisk(s, s.victim(ctx), disk.Faults{Full: true})
+			}),
+		fault("power-loss", unreachable, func(_ context.Context, s *Env) (Lift, error) {
 			return powerLoss(s, s.any())
-		}},
-		{Name: "power-loss-all", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) {
+		}),
+		fault("power-loss-all", unreachable, func(_ context.Context, s *Env) (Lift, error) {
 			return powerLoss(s, s.C.Nodes...)
-		}},
+		}),
 	}
 }
 
@@ -48,6 +53,7 @@ func badDisk(s *Env, n *testbed.Node, t disk.Faults) (Lift, error) {
 	from, ended := len(n.LogText()), n.AllowedExits()
 	count := countsOf(n.Disk)
 	n.Disk.Set(t)
+	s.affect(n)
 	return func(context.Context) error {
 		n.Disk.Set(disk.Faults{})
 		for what, times := range countsOf(n.Disk) {
@@ -100,12 +106,14 @@ func countsOf(d *disk.Disk) map[string]int64 {
 // disk timeout of 5 s.
 func diskStall(ctx context.Context, s *Env) (Lift, error) {
 	lift, err := badDisk(s, s.victim(ctx), disk.Faults{Stall: true})
-	longer := time.Duration(0)
+	end := time.Now()
 	if s.Rand.IntN(2) == 0 {
-		longer = 6 * time.Second
+		end = end.Add(7 * time.Second)
+	} else {
+		clear(s.affected) // status lists only a lag of more than 5 s
 	}
 	return func(ctx context.Context) error {
-		sleep(ctx, longer)
+		sleep(ctx, time.Until(end))
 		return lift(ctx)
 	}, err
 }
@@ -117,6 +125,7 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		errs = append(errs, n.Stop(syscall.SIGKILL))
 	}
+	s.affect(nodes...)
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)

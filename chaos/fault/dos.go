@@ -17,8 +17,10 @@ func dosFaults() []Fault {
 	return faults
 }
 
+var underAttack = noSymptoms("the nodes keep working, and status shows no rates")
+
 func dosFault(name string, port int, attacks ...flood.Attack) Fault {
-	return Fault{Name: name, Set: func(ctx context.Context, s *Env) (Lift, error) {
+	return Fault{Name: name, Symptoms: underAttack, Set: func(ctx context.Context, s *Env) (Lift, error) {
 		c := &flood.Attacker{
 			Origin: flood.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(),
 			Port: port,

@@ -25,6 +25,7 @@ func failpoints() []Fault {
 		"log", "apply", "propose", "snapshot", "restore", "share", "deal", "root", "rotation",
 	} {
 		list = append(list, Fault{Name: "failpoint-" + part, Needs: Probes, Patient: true,
+			Symptoms: noSymptoms("each node restarts within a second"),
 			Set: func(ctx context.Context, s *Env) (Lift, error) {
 				return failpoint(ctx, s, part)
 			}})

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/disk"
 	"github.com/hizo/hizo/chaos/testbed"
 )
@@ -27,6 +28,10 @@ type Fault struct {
 	// Alone is true if the fault must not overlap with any other fault. The fault is already over
 	// when Set returns.
 	Alone bool
+	// Long is true if the fault takes 10 s or more. Short runs leave it out.
+	Long bool
+	// Symptoms says what `hizo status` must list while the fault is set.
+	Symptoms Symptoms
 	// Set injects the fault. It returns a function that removes the fault, or nil if there is
 	// nothing to remove.
 	Set func(ctx context.Context, s *Env) (lift Lift, err error)
@@ -40,7 +45,7 @@ type Need uint8
 
 // Testbed features that a fault can require.
 const (
-	Probes Need = 1 << iota // hizod was built with failpoints and an adjustable clock (package probe)
+	Probes Need = 1 << iota // hizod was built with package probe
 	Disks                   // the data directories are on simulated disks
 	Tokens                  // each node has an HSM token
 )
@@ -53,7 +58,10 @@ type Env struct {
 
 	plan  *Plan
 	name  string
-	alone bool // whether this is the only active fault
+	alone bool // whether this is the only active fault, and all earlier ones are repaired
+
+	symptoms Symptoms
+	affected map[*testbed.Node]int // nodes that status must name, each with its number of starts so far
 }
 
 // CountEffect adds n to the fault's counter for one kind of effect, such as "pages lost".
@@ -93,7 +101,8 @@ func (s *Env) Log(format string, args ...any) {
 // All returns all faults.
 func All() []Fault {
 	return slices.Concat(networkFaults(), processFaults(), failpoints(), memberFaults(), diskFaults(), damageFaults(),
-		clockFaults(), dosFaults(), []Fault{{Name: "burst", Patient: true, Set: burst}})
+		clockFaults(), dosFaults(), slowFaults(), sealFaults(), hostFaults(),
+		[]Fault{{Name: "burst", Patient: true, Symptoms: noSymptoms("status shows no rates"), Set: burst}})
 }
 
 // Supported returns the faults that are possible in a testbed with these features.
@@ -172,6 +181,10 @@ type Plan struct {
 	// StartJob starts one job for the "burst" fault. The `host` argument selects the job's source
 	// IP address.
 	StartJob func(ctx context.Context, host byte) error
+	// Status runs `hizo status` with a timeout for its requests.
+	Status func(ctx context.Context, timeout time.Duration) (*hizov1.GetOverviewResponse, error)
+	// SealOutage is the least duration of the faults "seals-hang" and "seals-refuse".
+	SealOutage time.Duration
 
 	Set  map[string]int // number of injections, by fault
 	Took map[string]int // number of injections that had an effect, by fault
@@ -210,23 +223,29 @@ const (
 )
 
 // Run injects one or two faults at a time, each for a few seconds. When ctx is done, it removes all
-// faults. After each fault it tries to replace nodes whose disk was destroyed.
+// faults. After each fault it tries to replace nodes whose disk was destroyed. It checks status
+// before and after it removes a fault.
 func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
+	if len(p.faults) == 0 {
+		return errors.New("the testbed supports none of the faults")
+	}
 	for ctx.Err() == nil {
 		var set []string
 		var lifts, patient []Lift
+		var s *Env // of the last fault, which the other one cannot have undone by being set
 		// Choose distinct faults. If the same fault were injected twice, removing one instance
 		// would also remove the other.
 		chosen := p.rng.Perm(len(p.faults))[:min(1+p.rng.IntN(2), len(p.faults))]
+		if slices.ContainsFunc(chosen, func(at int) bool { return p.faults[at].Alone }) {
+			chosen = chosen[:1]
+		}
 		for _, at := range chosen {
 			f := p.faults[at]
-			if f.Alone && len(set) > 0 {
-				continue
-			}
 			p.Log("fault %s", f.Name)
 			// Each fault gets its own random source, because faults run concurrently.
-			s := &Env{
-				C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1,
+			s = &Env{
+				C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name,
+				alone: len(chosen) == 1 && len(c.Destroyed()) == 0, symptoms: f.Symptoms, affected: map[*testbed.Node]int{},
 			}
 			lift, err := f.Set(ctx, s)
 			switch {
@@ -242,7 +261,10 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 			}
 			set = append(set, f.Name)
 		}
-		sleep(ctx, time.Duration(700+p.rng.IntN(3000))*time.Millisecond)
+		if hold := time.Duration(700+p.rng.IntN(3000)) * time.Millisecond; !p.faults[chosen[0]].Alone {
+			sleep(ctx, hold)
+		}
+		s.checkSymptoms(ctx)
 		err := errors.Join(p.lift(ctx, lifts), p.liftTogether(ctx, patient))
 		p.count(set)
 		if err != nil {
@@ -257,6 +279,17 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 		}
 		p.Log("calm")
 		sleep(ctx, time.Duration(500+p.rng.IntN(2000))*time.Millisecond)
+		if len(c.Destroyed()) > 0 {
+			continue // not repaired yet
+		}
+		for _, n := range c.Nodes { // one fault may have ended a node that the other has restarted
+			if err := n.Start(); err != nil {
+				return err
+			}
+		}
+		if err := p.CheckRepaired(ctx, c); err != nil {
+			s.reportViolation("status after the repair of %v: %v", set, err)
+		}
 	}
 	return nil
 }

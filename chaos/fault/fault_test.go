@@ -2,10 +2,13 @@ package fault
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
@@ -26,6 +29,7 @@ func TestPlanCountsEffects(t *testing.T) {
 			}}
 		}
 		p := NewPlan(1, []Fault{one("works", 3), one("idle", 0)})
+		p.Status = statusOf(func() []string { return nil })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := p.Run(ctx, &testbed.Cluster{}); err != nil {
@@ -44,6 +48,50 @@ func TestPlanCountsEffects(t *testing.T) {
 	})
 }
 
+// statusOf returns a Plan.Status that lists the items which the argument returns as "KIND NAME".
+func statusOf(items func() []string) func(context.Context, time.Duration) (*hizov1.GetOverviewResponse, error) {
+	return func(context.Context, time.Duration) (*hizov1.GetOverviewResponse, error) {
+		status := &hizov1.GetOverviewResponse{}
+		for _, item := range items() {
+			kind, name, _ := strings.Cut(item, " ")
+			status.Items = append(status.Items, hizov1.Condition(kind).Failure(name, "", ""))
+		}
+		return status, nil
+	}
+}
+
+// Status must name the fault's condition and node while it is set, and nothing afterward.
+func TestPlanChecksStatus(t *testing.T) {
+	const right = "node.unreachable n1"
+	for _, c := range []struct {
+		during, after []string
+		violation     string
+	}{
+		{[]string{right}, nil, ""},
+		{[]string{"node.sealed n2", right}, []string{"denials.burst user/a"}, ""},
+		{nil, nil, "does not name"},
+		{[]string{"node.unreachable n2"}, nil, "does not name"},
+		{[]string{"node.sealed n1"}, nil, "does not name"},
+		{[]string{right}, []string{right}, "still lists"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			items := c.during
+			p := NewPlan(1, []Fault{{Name: "f", Symptoms: unreachable, Set: func(_ context.Context, s *Env) (Lift, error) {
+				s.affect(&testbed.Node{Name: "n1"})
+				return func(context.Context) error { items = c.after; return nil }, nil
+			}}})
+			p.Status = statusOf(func() []string { return slices.Clone(items) })
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			err := p.Run(ctx, &testbed.Cluster{})
+			got := strings.Join(p.Violations(), "\n")
+			if err != nil || (got == "") != (c.violation == "") || !strings.Contains(got, c.violation) {
+				t.Errorf("%+v: violations %q, error %v", c, got, err)
+			}
+		})
+	}
+}
+
 // The same seed yields the same faults in the same order.
 func TestPlanRepeats(t *testing.T) {
 	order := func(seed uint64) (names []string) {
@@ -57,7 +105,9 @@ func TestPlanRepeats(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
-			if err := NewPlan(seed, list).Run(ctx, &testbed.Cluster{}); err != nil {
+			p := NewPlan(seed, list)
+			p.Status = statusOf(func() []string { return nil })
+			if err := p.Run(ctx, &testbed.Cluster{}); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -77,12 +127,16 @@ func TestPlanRepeats(t *testing.T) {
 	}
 }
 
-// Fault names are unique, and a testbed with all features supports every fault.
+// Fault names are unique, each fault declares its symptoms, and a testbed with all features
+// supports every fault.
 func TestNeeds(t *testing.T) {
 	names := map[string]bool{}
 	for _, f := range All() {
 		if names[f.Name] || f.Set == nil {
 			t.Errorf("%s is there twice, or does nothing", f.Name)
+		}
+		if (len(f.Symptoms.Kinds) == 0) == (f.Symptoms.None == "") {
+			t.Errorf("%s must say either what status lists, or why it lists nothing", f.Name)
 		}
 		names[f.Name] = true
 	}

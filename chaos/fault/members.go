@@ -15,13 +15,16 @@ import (
 
 // memberFaults returns the faults that change the members of the cluster.
 func memberFaults() []Fault {
+	// Depending on whether the change has committed, a node is missing or a vote is.
+	changed := lists(hizov1.NodeUnreachable, hizov1.ClusterFaultTolerance, hizov1.ClusterEvenVoters,
+		hizov1.ClusterNoLeader)
 	return []Fault{
-		{Name: "wiped-node", Set: wipedNode},
-		{Name: "remove-in-partition", Patient: true, Set: removeInPartition},
-		{Name: "demote-in-partition", Patient: true, Set: demoteInPartition},
-		{Name: "silent-member", Needs: Probes, Patient: true, Set: silentMember},
-		{Name: "transfer-leader", Set: transferLeader},
-		{Name: "quarantine", Set: quarantine},
+		{Name: "wiped-node", Symptoms: unreachable, Set: wipedNode},
+		{Name: "remove-in-partition", Patient: true, Symptoms: changed, Set: removeInPartition},
+		{Name: "demote-in-partition", Patient: true, Symptoms: changed, Set: demoteInPartition},
+		{Name: "silent-member", Needs: Probes, Patient: true, Symptoms: changed, Set: silentMember},
+		{Name: "transfer-leader", Symptoms: noSymptoms("nothing is wrong"), Set: transferLeader},
+		{Name: "quarantine", Symptoms: lists(hizov1.NodeQuarantined), Set: quarantine},
 	}
 }
 
@@ -45,6 +48,7 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	if err := n.Start(); err != nil {
 		return nil, err
 	}
+	s.affect(n)
 	return func(ctx context.Context) error {
 		said := n.LogText()[from:]
 		if bytes.Contains(said, []byte("was a voter")) || bytes.Contains(said, []byte("token of another key")) {
@@ -110,7 +114,9 @@ func (s *Env) retryChange(ctx context.Context, what string, call func(ctx contex
 // someCut cuts one node off from the others. It randomly picks the given node, the leader, or any
 // node.
 func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
-	return s.cutFor(s.isolationRules([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.CountSideEffect)
+	n = []*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]
+	s.affect(n)
+	return s.cutFor(s.isolationRules(n), s.CountSideEffect)
 }
 
 // demoteInPartition demotes a voter while some node is cut off, and promotes it again later.
@@ -159,6 +165,7 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
 	}
+	s.affect(n)
 	const after = 1500 * time.Millisecond
 	stop := background(ctx, func(ctx context.Context) error {
 		if s.C.SetMemberCleanup(ctx, after) != nil {
@@ -223,6 +230,7 @@ func quarantine(ctx context.Context, s *Env) (Lift, error) {
 	if !s.C.MarkDestroyed(n, "quarantined") {
 		return nil, nil
 	}
+	s.affect(n)
 	var from atomic.Int64 // offset in the node's log output at which it restarted
 	stop := background(ctx, func(ctx context.Context) error {
 		for {

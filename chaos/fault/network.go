@@ -11,15 +11,15 @@ import (
 // networkFaults returns the faults that affect the network between nodes.
 func networkFaults() []Fault {
 	return []Fault{
-		{Name: "isolate-leader", Set: isolateLeader},
-		{Name: "isolate-minority", Set: isolateMinority},
-		{Name: "halves", Set: halves},
-		{Name: "one-direction", Set: oneDirection},
-		{Name: "one-pair", Set: onePair},
-		{Name: "gossip-only", Set: gossipOnly},
-		{Name: "loss", Set: loss},
-		{Name: "flapping", Set: flapping},
-		{Name: "delay", Set: delayed},
+		{Name: "isolate-leader", Symptoms: unreachable, Set: isolateLeader},
+		{Name: "isolate-minority", Symptoms: unreachable, Set: isolateMinority},
+		{Name: "halves", Symptoms: unreachable, Set: halves},
+		{Name: "one-direction", Symptoms: unreachable, Set: oneDirection},
+		{Name: "one-pair", Symptoms: noSymptoms("only the leader's links are checked, and it may be neither node"), Set: onePair},
+		{Name: "gossip-only", Symptoms: noSymptoms("the leader polls the members without gossip"), Set: gossipOnly},
+		{Name: "loss", Symptoms: noSymptoms("most polls succeed"), Set: loss},
+		{Name: "flapping", Symptoms: noSymptoms("the node is back within a second"), Set: flapping},
+		{Name: "delay", Symptoms: noSymptoms("the delay is below all thresholds"), Set: delayed},
 	}
 }
 
@@ -48,22 +48,27 @@ func (s *Env) isolationRules(n *testbed.Node) []testbed.Rule {
 }
 
 func isolateLeader(ctx context.Context, s *Env) (Lift, error) {
-	return s.cut(s.isolationRules(s.leader(ctx)))
+	n := s.leader(ctx)
+	s.affect(n)
+	return s.cut(s.isolationRules(n))
 }
 
 func isolateMinority(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	few := 1 + s.Rand.IntN((len(list)-1)/2)
+	s.affectNumbers(list[:few])
 	return s.cut(testbed.Between(list[:few], list[few:]))
 }
 
 func halves(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
+	s.affectNumbers(list[:len(list)/2])
 	return s.cut(testbed.Between(list[:len(list)/2], list[len(list)/2:]))
 }
 
 func oneDirection(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
+	s.affectNumbers(list[:1])
 	var rules []testbed.Rule
 	for _, to := range list[1:] {
 		rules = append(rules, testbed.Rule{From: list[0], To: to})

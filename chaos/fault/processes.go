@@ -12,21 +12,21 @@ import (
 // processFaults returns the faults that kill or pause processes.
 func processFaults() []Fault {
 	return []Fault{
-		{Name: "kill-leader", Set: func(ctx context.Context, s *Env) (Lift, error) {
+		{Name: "kill-leader", Symptoms: unreachable, Set: func(ctx context.Context, s *Env) (Lift, error) {
 			return s.stopNodes(syscall.SIGKILL, s.leader(ctx))
 		}},
-		{Name: "kill-one", Set: func(_ context.Context, s *Env) (Lift, error) {
+		{Name: "kill-one", Symptoms: unreachable, Set: func(_ context.Context, s *Env) (Lift, error) {
 			return s.stopNodes(syscall.SIGKILL, s.any())
 		}},
-		{Name: "kill-all", Set: func(_ context.Context, s *Env) (Lift, error) {
+		{Name: "kill-all", Symptoms: unreachable, Set: func(_ context.Context, s *Env) (Lift, error) {
 			return s.stopNodes(syscall.SIGKILL, s.C.Nodes...)
 		}},
-		{Name: "stop-one", Set: func(_ context.Context, s *Env) (Lift, error) {
+		{Name: "stop-one", Symptoms: unreachable, Set: func(_ context.Context, s *Env) (Lift, error) {
 			return s.stopNodes(syscall.SIGTERM, s.any())
 		}},
-		{Name: "pause-leader", Set: pauseLeader},
-		{Name: "absent-node", Needs: Probes, Alone: true, Set: absentNode},
-		{Name: "restart-storm", Set: restartStorm},
+		{Name: "pause-leader", Symptoms: unreachable, Set: pauseLeader},
+		{Name: "absent-node", Symptoms: unreachable, Needs: Probes, Alone: true, Set: absentNode},
+		{Name: "restart-storm", Symptoms: noSymptoms("each node restarts at once"), Set: restartStorm},
 	}
 }
 
@@ -47,6 +47,7 @@ func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error
 	for _, n := range nodes {
 		errs = append(errs, s.kill(sig, n))
 	}
+	s.affect(nodes...)
 	return func(context.Context) error {
 		var errs []error
 		for _, n := range nodes {
@@ -60,6 +61,7 @@ func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error
 // resumes, it still believes that it is the leader.
 func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	n := s.leader(ctx)
+	s.affect(n)
 	return func(ctx context.Context) error {
 		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) &&
 			sleep(ctx, 50*time.Millisecond); {

@@ -1,6 +1,6 @@
-// Package probe adds failpoints and an adjustable clock to test builds of hizod. At an armed
-// failpoint, the process kills itself. The chaos test controls both features through a page of
-// shared memory (see Control).
+// Package probe adds failpoints, an adjustable clock and a seal that can fail to test builds of
+// hizod. At an armed failpoint, the process kills itself. The chaos test controls these features
+// through a page of shared memory (see Control).
 package probe
 
 import (
@@ -19,7 +19,7 @@ import (
 const Env = "HIZO_CHAOS_CONTROL"
 
 // Control is a page of memory that the chaos test shares with one node's process, to control its
-// failpoints and its clock. Both sides read and write it.
+// failpoints, its clock and its seal. Both sides read and write it.
 type Control struct {
 	clock atomic.Int64  // clock offset, in nanoseconds
 	armed atomic.Uint64 // armed failpoint, as a 1-based index into Points; 0 means none
@@ -28,6 +28,9 @@ type Control struct {
 	fired atomic.Uint64 // how often the process has killed itself
 	wrong atomic.Uint64 // how often the process has read a skewed clock
 	hits  [maxPoints]atomic.Uint64
+
+	seal         atomic.Uint64 // a SealMode
+	sealFailures atomic.Uint64
 }
 
 const (
@@ -78,6 +81,9 @@ func (c *Control) Skewed() uint64 { return c.wrong.Load() }
 // SetClock sets the offset of the process's clock from the machine's clock. The offset may be
 // negative.
 func (c *Control) SetClock(ahead time.Duration) { c.clock.Store(int64(ahead)) }
+
+// Clock returns the offset from SetClock.
+func (c *Control) Clock() time.Duration { return time.Duration(c.clock.Load()) }
 
 // pointNumbers maps the name of each failpoint to its 1-based index in Points. Unknown names map to
 // 0.

@@ -1,5 +1,4 @@
-// Command probed builds hizod for chaos runs, with the failpoints and the adjustable clock of
-// package probe.
+// Command probed builds hizod for chaos runs, with package probe (see overlay.Probes).
 package main
 
 import (
@@ -31,7 +30,7 @@ func build(ctx context.Context, root, out string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	file, err := overlay.Write(root, dir, edits)
+	file, err := overlay.Write(root, dir, overlay.Probes)
 	if err != nil {
 		return err
 	}

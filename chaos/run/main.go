@@ -21,6 +21,7 @@ import (
 
 type options struct {
 	hizod, dir string
+	hizo       string
 	probed     string
 	seed       uint64
 	seeds      int
@@ -38,13 +39,15 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.hizod, "hizod", "bin/hizod", "path of hizod")
+	flag.StringVar(&o.hizo, "hizo", "bin/hizo", "path of hizo")
 	flag.StringVar(&o.probed, "probed", "",
 		"path of hizod with probes (built by chaos/probed); two of three seeds use it; empty: skip the faults that need probes")
 	flag.StringVar(&o.dir, "dir", "build/chaos", "working directory; each run deletes its old directory in it first")
 	flag.Uint64Var(&o.seed, "seed", uint64(time.Now().Unix()), "the first seed")
 	flag.IntVar(&o.seeds, "seeds", 1, "number of seeds")
 	flag.DurationVar(&o.total, "for", 0, "run seeds for this long, instead of -seeds")
-	flag.DurationVar(&o.duration, "duration", 20*time.Second, "length of the phase with faults")
+	flag.DurationVar(&o.duration, "duration", 20*time.Second,
+		"length of the phase with faults; below 20s, the faults that take long are left out unless -faults names them")
 	flag.IntVar(&o.nodes, "nodes", 0, "number of nodes; 0: the seed decides, three or five")
 	flag.StringVar(&o.hsm, "hsm", "auto", "auto, softhsm or software")
 	flag.StringVar(&o.disks, "disks", "auto",
@@ -90,7 +93,7 @@ func runSeeds(o options) int {
 		fmt.Println("chaos: no faults of disks: this machine gives this user no FUSE:", err)
 		o.disks = "plain"
 	}
-	for _, path := range []*string{&o.hizod, &o.probed} {
+	for _, path := range []*string{&o.hizod, &o.hizo, &o.probed} {
 		if *path == "" {
 			continue
 		}

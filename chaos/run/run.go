@@ -121,8 +121,12 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 		return nil, fmt.Errorf("set-up of the workload: %w", err)
 	}
 	r := &result{Seed: seed, Topology: in, Nodes: in.Nodes, Seconds: o.duration.Seconds(), Calls: map[string]int{}}
-	plan := fault.NewPlan(seed, chosen(o.faults, in.has()))
-	plan.StartJob = w.StartBurstJob
+	cli, err := c.NewCLI(c.Token())
+	if err := errors.Join(err, fault.Prepare(up, c)); err != nil {
+		return nil, fmt.Errorf("set-up of the faults: %w", err)
+	}
+	plan := o.newPlan(seed, in)
+	plan.StartJob, plan.Status = w.StartBurstJob, cli.Status
 	journal, err := os.Create(filepath.Join(dir, "faults"))
 	if err != nil {
 		return nil, err
@@ -176,6 +180,9 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 		r.Violations = append(r.Violations, fmt.Sprintf("liveness: %v", err))
 	}
 	plan.Log("calls of every kind succeed")
+	if err := plan.CheckRepaired(ctx, c); err != nil {
+		r.Violations = append(r.Violations, fmt.Sprintf("status after the last repair: %v", err))
+	}
 	stop()
 	<-done
 	last, cancel := context.WithTimeout(ctx, 60*time.Second)
@@ -219,16 +226,21 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	})
 }
 
-// chosen returns the faults that the testbed supports. If `names` is not empty, the result is
-// limited to the faults in that comma-separated list.
-func chosen(names string, has fault.Need) []fault.Fault {
-	all := fault.Supported(fault.All(), has)
-	if names == "" {
-		return all
+// newPlan returns a plan with the faults that the options ask for and the testbed supports.
+func (o options) newPlan(seed uint64, in topology) *fault.Plan {
+	// The shorter outage lasts longer than a call of a seal can hang.
+	names, outage := o.faults, 12*time.Second
+	if in.LongOutage {
+		names, outage = "seals-hang,seals-refuse", 130*time.Second
 	}
-	return slices.DeleteFunc(all, func(f fault.Fault) bool {
+	plan := fault.NewPlan(seed, slices.DeleteFunc(fault.Supported(fault.All(), in.has()), func(f fault.Fault) bool {
+		if names == "" {
+			return f.Long && o.duration < longRun
+		}
 		return !slices.Contains(strings.Split(names, ","), f.Name)
-	})
+	}))
+	plan.SealOutage = outage
+	return plan
 }
 
 // runCheckers runs all checkers.

@@ -3,10 +3,14 @@ package main
 import (
 	"fmt"
 	"math/rand/v2"
+	"time"
 
 	"github.com/hizo/hizo/chaos/fault"
 	"github.com/hizo/hizo/chaos/testbed"
 )
+
+// longRun is the least -duration of a run that includes the faults that take long.
+const longRun = 20 * time.Second
 
 // topology describes the cluster of one chaos run.
 type topology struct {
@@ -14,6 +18,9 @@ type topology struct {
 	HSM    string
 	Probed bool // whether hizod is built with failpoints (package probe)
 	Disks  bool // whether the nodes use simulated disks
+	// LongOutage means that the run has one fault only: all seals fail for more than two minutes.
+	// Its followers forward connections to the leader.
+	LongOutage bool
 }
 
 // topology returns the cluster settings for a run. Settings that no flag specifies are chosen at
@@ -28,13 +35,17 @@ func (o options) topology(seed uint64) topology {
 			w.Nodes = 5
 		}
 	}
-	w.Probed = o.probed != "" && (probed || o.hizod == "")
+	w.LongOutage = seed%20 == 0 && o.probed != "" && o.faults == "" && o.duration >= longRun
+	w.Probed = o.probed != "" && (probed || o.hizod == "" || w.LongOutage)
 	w.Disks = o.disks == "fuse" || o.disks == "auto" && disks
 	return w
 }
 
 func (w topology) config(o options, dir string) testbed.Config {
-	c := testbed.Config{Dir: dir, Hizod: o.hizod, Nodes: w.Nodes, HSM: w.HSM, Probed: w.Probed, Disks: w.Disks}
+	c := testbed.Config{
+		Dir: dir, Hizod: o.hizod, Hizo: o.hizo, Nodes: w.Nodes, HSM: w.HSM, Probed: w.Probed, Disks: w.Disks,
+		Splice: w.LongOutage,
+	}
 	if w.Probed {
 		c.Hizod = o.probed
 	}

@@ -31,6 +31,7 @@ import (
 type Config struct {
 	Dir   string // working directory; must be empty for New
 	Hizod string // path of the hizod binary
+	Hizo  string // absolute path of the hizo binary; needed only for NewCLI
 	Nodes int
 	HSM   string // "softhsm" or "software"; may also be "auto" if Loopback is set
 	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`. This

@@ -28,10 +28,14 @@ type Node struct {
 	env          []string
 	loopbackAddr string // client address, if the node has no network namespace
 
-	mu     sync.Mutex
-	cmd    *exec.Cmd
-	done   chan struct{}
-	paused bool // whether the process is paused by SIGSTOP
+	logGate sync.Mutex // locked while the log pipe must not be read; see BlockLog
+
+	mu      sync.Mutex
+	logPipe string // path at which the pipe of the process's output can be opened
+	starts  int
+	cmd     *exec.Cmd
+	done    chan struct{}
+	paused  bool // whether the process is paused by SIGSTOP
 	// These fields count exits of the process: unexpected exits, exits while AllowExit was in
 	// effect, and exits while AllowSelfKill was in effect.
 	crashes      int
@@ -89,7 +93,7 @@ func (n *Node) Start(extra ...string) error {
 	if n.running() {
 		return nil
 	}
-	log, err := os.OpenFile(n.Path("log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	log, copied, err := n.pipeLog()
 	if err != nil {
 		return err
 	}
@@ -105,8 +109,10 @@ func (n *Node) Start(extra ...string) error {
 	}
 	done := make(chan struct{})
 	n.cmd, n.done, n.paused, n.stopping = cmd, done, false, false
+	n.starts++
 	go func() {
 		_ = cmd.Wait()
+		<-copied
 		n.mu.Lock()
 		status, _ := cmd.ProcessState.Sys().(syscall.WaitStatus)
 		killed := status.Signaled() && status.Signal() == syscall.SIGKILL
@@ -138,6 +144,20 @@ func (n *Node) PID() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.cmd.Process.Pid
+}
+
+// Starts returns how often a process was started.
+func (n *Node) Starts() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.starts
+}
+
+// Signal sends a signal to the node's most recent process.
+func (n *Node) Signal(sig syscall.Signal) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cmd.Process.Signal(sig)
 }
 
 // Proc calls ProcValue for the node's running process.

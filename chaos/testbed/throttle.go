@@ -1,6 +1,7 @@
 package testbed
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os/exec"
@@ -67,21 +68,25 @@ func LimitBandwidth(n *Node, kbit int) (lift func() error, err error) {
 }
 
 // NewSlowClient creates a network namespace whose link to the nodes has the given bandwidth in each
-// direction, in kbit/s. It returns the command-line prefix that runs a program there. Call it at
-// most once.
-func NewSlowClient(kbit int) (prefix []string, err error) {
+// direction, in kbit/s. It returns the command-line prefix that runs a program there. Only one
+// can exist at a time. Call `remove` afterward, even after an error.
+func NewSlowClient(kbit int) (prefix []string, remove func() error, err error) {
+	remove = func() error {
+		return errors.Join(run("ip", "link", "del", "vethslow"), run("ip", "netns", "del", "slow"))
+	}
 	for _, step := range [][]string{
 		{"ip", "netns", "add", "slow"},
 		{"ip", "link", "add", "vethslow", "type", "veth", "peer", "name", "eth0", "netns", "slow"},
 		{"ip", "link", "set", "vethslow", "master", "br0", "up"},
 		{"ip", "-n", "slow", "addr", "add", Addr(200) + "/24", "dev", "eth0"},
-		{"ip", "-n", "slow", "link", "set", "eth0", "up"},
+		// Keep the MAC address, because the nodes may remember that of an earlier client.
+		{"ip", "-n", "slow", "link", "set", "eth0", "address", "02:00:00:00:00:c8", "up"},
 		append([]string{"tc"}, tokenBucket("vethslow", kbit)...),
 		append([]string{"tc", "-n", "slow"}, tokenBucket("eth0", kbit)...),
 	} {
 		if err := run(step[0], step[1:]...); err != nil {
-			return nil, err
+			return nil, remove, err
 		}
 	}
-	return []string{"ip", "netns", "exec", "slow"}, nil
+	return []string{"ip", "netns", "exec", "slow"}, remove, nil
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
+// backupTimeout is the timeout of a backup. Status lists a backup that ran out of time as failed.
+const backupTimeout = 20 * time.Second
+
 // backups creates backups in a loop. In each history event, Key is the backup's name and Value is
 // its digest.
 func (w *Workload) backups(ctx context.Context) {
@@ -19,7 +22,7 @@ func (w *Workload) backups(ctx context.Context) {
 	defer c.Close()
 	for ctx.Err() == nil {
 		e := w.Record.Begin(history.Event{Client: "backup", Kind: history.Backup})
-		call, cancel := context.WithTimeout(ctx, callTimeout)
+		call, cancel := context.WithTimeout(ctx, backupTimeout)
 		r, err := c.Backups().CreateBackup(call, &hizov1.CreateBackupRequest{})
 		cancel()
 		e = outcome(e, err)

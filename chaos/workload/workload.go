@@ -35,12 +35,13 @@ const (
 	asJob   = "workload/job"
 )
 
-// callTimeout is the timeout of one API call.
+// callTimeout is the timeout of one API call. Every call needs one, because the client keeps
+// waiting for a slow node.
 const callTimeout = 4 * time.Second
 
 // passwordTimeout is the timeout of a password login. It is long because password hashing is slow
-// on a busy machine, and repeated timeouts would lock the account.
-const passwordTimeout = 15 * time.Second
+// on a busy or throttled node, and repeated timeouts would lock the account.
+const passwordTimeout = 2 * time.Minute
 
 // Workload runs clients until their context ends.
 type Workload struct {

@@ -29,7 +29,7 @@ func (s *Service) GetPermissions(
 	}
 	out := &hizov1.GetPermissionsResponse{}
 	_, err := s.gate.Do(ctx,
-		&gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {
+		&gate.Call{Self: policy.PolicyExplain, Detail: "own permissions", Body: func(a *gate.Attempt) (fsm.Body, error) {
 			run, err := a.CallerRun()
 			if err != nil {
 				return nil, err

@@ -62,7 +62,7 @@ func RunSlow(ctx context.Context, args []string) (err error) {
 		stop()
 	}
 	fmt.Printf("\nThe client has a link of %d kbit/s:\n", *kbit)
-	prefix, err := testbed.NewSlowClient(*kbit)
+	prefix, _, err := testbed.NewSlowClient(*kbit)
 	if err != nil {
 		return err
 	}

@@ -1,22 +1,21 @@
-package main
+package overlay
 
 import (
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/chaos/overlay"
 	"github.com/hizo/hizo/chaos/probe"
 )
 
 // Every edit must match the source, and every failpoint must be inserted by an edit. Otherwise a
 // fault would silently never happen.
 func TestEditsFit(t *testing.T) {
-	if _, err := overlay.Write(filepath.Join("..", ".."), t.TempDir(), edits); err != nil {
+	if _, err := Write(filepath.Join("..", ".."), t.TempDir(), Probes); err != nil {
 		t.Error(err)
 	}
 	var all strings.Builder
-	for _, e := range edits {
+	for _, e := range Probes {
 		all.WriteString(e.New)
 	}
 	for _, point := range probe.Points {

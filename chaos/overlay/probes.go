@@ -1,19 +1,17 @@
-package main
-
-import "github.com/hizo/hizo/chaos/overlay"
+package overlay
 
 // hit returns the source text of the probe.Hit call for a failpoint.
 func hit(point string) string { return "probe.Hit(\"" + point + "\")" }
 
 // imports returns the edit that imports package probe into a file.
-func imports(file string) overlay.Edit {
-	return overlay.Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
+func imports(file string) Edit {
+	return Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
 }
 
-// edits are the source changes of the instrumented build. They add failpoints and an adjustable
-// clock. They also lower some limits, so that member removal and snapshot installation can happen
-// within a short run.
-var edits = []overlay.Edit{
+// Probes are the source changes that add package probe to hizod: failpoints, an adjustable clock,
+// and a seal that can fail. They also lower some limits, so that member removal and snapshot
+// installation can happen within a short run.
+var Probes = []Edit{
 	imports("cluster/logstore/store.go"),
 	{
 		File: "cluster/logstore/store.go",
@@ -54,8 +52,8 @@ var edits = []overlay.Edit{
 	},
 	{
 		File: "fsm/snapshot/store.go",
-		Old:  "	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap()\n	return nil\n",
-		New:  "	" + hit("snapshot/published") + "\n	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap()\n	return nil\n",
+		Old:  "	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap(s.keep)\n	return nil\n",
+		New:  "	" + hit("snapshot/published") + "\n	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap(s.keep)\n	return nil\n",
 	},
 
 	imports("fsm/restore.go"),
@@ -121,6 +119,9 @@ var edits = []overlay.Edit{
 	// Replace the clock that hizod passes to the node and the API.
 	imports("cmd/hizod/internal/config/config.go"),
 	{File: "cmd/hizod/internal/config/config.go", Old: "	c.Clock = time.Now\n", New: "	c.Clock = probe.Now\n"},
+
+	imports("cmd/hizod/server.go"),
+	{File: "cmd/hizod/server.go", Old: "	fp, err := fingerprint(s)\n", New: "	s = probe.WrapSeal(s)\n	fp, err := fingerprint(s)\n"},
 
 	// Allow unreachable members to be removed within the length of a run.
 	{File: "api/service/cluster/members.go", Old: "minCleanUp = 30 * time.Second", New: "minCleanUp = time.Second"},

@@ -1,0 +1,119 @@
+package fault
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+// This file has the checks of faults under which the cluster must keep serving.
+
+const (
+	// engineer is the SecurityEngineer who logs in during these faults. It is not the
+	// administrator, because package flood guesses that user's password.
+	engineer = "responder"
+	vault    = "ballast" // created by testbed.Cluster.Bootstrap
+	// serviceLimit bounds a few calls. It allows for an election on a busy machine.
+	serviceLimit = 45 * time.Second
+)
+
+// Prepare creates the user that some faults log in as. Call it before Plan.Run.
+func Prepare(ctx context.Context, c *testbed.Cluster) error {
+	users := c.Admin.Identities()
+	_, err := users.CreateUser(ctx, &hizov1.CreateUserRequest{Name: engineer, Password: []byte(c.Password)})
+	if err == nil {
+		_, err = users.GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: engineer})
+	}
+	return err
+}
+
+// alone returns a fault that overlaps with no other. It calls `run` once the cluster is healthy,
+// and does nothing if an earlier fault has not healed. An error from `run` is a violation. Its
+// context is not canceled when the run stops injecting faults.
+func alone(f Fault, run func(ctx context.Context, s *Env, leader *testbed.Node) error) Fault {
+	f.Alone = true
+	f.Set = func(ctx context.Context, s *Env) (Lift, error) {
+		ctx = context.WithoutCancel(ctx)
+		ready, cancel := context.WithTimeout(ctx, 15*time.Second)
+		defer cancel()
+		if len(s.C.Destroyed()) > 0 || s.C.AwaitHealthy(ready) != nil {
+			return nil, nil
+		}
+		if err := run(ctx, s, s.leader(ctx)); err != nil {
+			s.reportViolation("%v", err)
+		}
+		return nil, nil
+	}
+	return f
+}
+
+// login logs the engineer in with a password. The client has default settings and new connections,
+// and at first knows only the given nodes. The caller closes it.
+func (s *Env) login(ctx context.Context, nodes ...*testbed.Node) (*client.Client, error) {
+	var token string
+	cfg := client.Config{CA: s.C.CA, Token: func(context.Context) (string, error) { return token, nil }}
+	for _, n := range nodes {
+		cfg.Addrs = append(cfg.Addrs, n.ClientAddr())
+	}
+	c, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	login, err := c.Auth().Login(ctx, &hizov1.LoginRequest{User: engineer, Password: []byte(s.C.Password)})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("password login: %w", err), c.Close())
+	}
+	token = login.GetToken()
+	return c, nil
+}
+
+// checkService logs in, writes a secret and reads it back, with a client that starts at node n.
+func (s *Env) checkService(ctx context.Context, n *testbed.Node) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("no service through %s: %w", n.Name, err)
+		}
+	}()
+	ctx, cancel := context.WithTimeout(ctx, serviceLimit)
+	defer cancel()
+	c, err := s.login(ctx, n)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	value := []byte(rand.Text())
+	if _, err := c.Secrets().Put(ctx,
+		&hizov1.PutRequest{Vault: vault, Path: "service", Fields: map[string][]byte{"f": value}}); err != nil {
+		return fmt.Errorf("put: %w", err)
+	}
+	got, err := c.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: "service"})
+	if err == nil && !bytes.Equal(got.GetFields()["f"], value) {
+		return errors.New("a reveal returned another value than the last put")
+	}
+	return err
+}
+
+// term returns the highest Raft term that a node reports.
+func (s *Env) term(ctx context.Context) (term uint64) {
+	for _, n := range s.C.Nodes {
+		st, _ := s.C.Status(ctx, n)
+		term = max(term, st.GetTerm())
+	}
+	return term
+}
+
+// logSince returns a function that returns what the node has logged since this call.
+func logSince(n *testbed.Node) func() []byte {
+	from := len(n.LogText())
+	return func() []byte {
+		text := n.LogText()
+		return text[min(from, len(text)):]
+	}
+}

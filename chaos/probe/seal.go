@@ -1,0 +1,115 @@
+package probe
+
+import (
+	"context"
+	"crypto"
+	"io"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// SealMode says how a node's seal responds.
+type SealMode uint64
+
+// The modes of a seal.
+const (
+	SealWorks   SealMode = iota
+	SealHangs            // calls fail after sealTimeout, or when their context is done
+	SealRefuses          // calls fail at once
+)
+
+// sealTimeout is the default of pkcs11.Config.Timeout.
+const sealTimeout = 10 * time.Second
+
+// SetSeal changes how the process's seal responds.
+func (c *Control) SetSeal(mode SealMode) { c.seal.Store(uint64(mode)) }
+
+// SealFailures returns how many calls of the seal have hung or were refused.
+func (c *Control) SealFailures() uint64 { return c.sealFailures.Load() }
+
+// WrapSeal returns a seal that behaves like s, unless Control.SetSeal makes it fail.
+func WrapSeal(s seal.Seal) seal.Seal {
+	if c := control(); c != nil {
+		return faultySeal{s, c}
+	}
+	return s
+}
+
+// enterSeal returns nil once a call may reach the seal, or else the error of the call.
+func (c *Control) enterSeal(ctx context.Context) error {
+	if SealMode(c.seal.Load()) != SealWorks {
+		c.sealFailures.Add(1)
+	}
+	for end := time.Now().Add(sealTimeout); ; time.Sleep(20 * time.Millisecond) {
+		switch mode := SealMode(c.seal.Load()); {
+		case mode == SealWorks:
+			return nil
+		case mode == SealRefuses || time.Now().After(end):
+			return seal.ErrDevice
+		case ctx.Err() != nil:
+			return ctx.Err()
+		}
+	}
+}
+
+type faultySeal struct {
+	seal.Seal
+	control *Control
+}
+
+func (s faultySeal) Identity() crypto.Signer { return faultySigner{s.Seal.Identity(), s.control} }
+
+func (s faultySeal) CreateKey(ctx context.Context, h seal.Handle) error {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return err
+	}
+	return s.Seal.CreateKey(ctx, h)
+}
+
+func (s faultySeal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return nil, err
+	}
+	return s.Seal.Wrap(ctx, h, plaintext, aad)
+}
+
+func (s faultySeal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return nil, err
+	}
+	return s.Seal.Unwrap(ctx, h, ciphertext, aad)
+}
+
+func (s faultySeal) DestroyKey(ctx context.Context, h seal.Handle) error {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return err
+	}
+	return s.Seal.DestroyKey(ctx, h)
+}
+
+func (s faultySeal) Keys(ctx context.Context) ([]seal.Handle, error) {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return nil, err
+	}
+	return s.Seal.Keys(ctx)
+}
+
+func (s faultySeal) Healthy(ctx context.Context) error {
+	if err := s.control.enterSeal(ctx); err != nil {
+		return err
+	}
+	return s.Seal.Healthy(ctx)
+}
+
+type faultySigner struct {
+	crypto.Signer
+	control *Control
+}
+
+func (s faultySigner) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	if err := s.control.enterSeal(context.Background()); err != nil {
+		return nil, err
+	}
+	return s.Signer.Sign(random, digest, opts)
+}

@@ -1,0 +1,68 @@
+package testbed
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// CLI runs the hizo program against a cluster, with a token file of its own.
+type CLI struct {
+	// Prefix is prepended to each command line, for example to enter a network namespace.
+	Prefix []string
+	// Dir is the working directory of the commands.
+	Dir  string
+	hizo string
+	env  []string
+}
+
+// NewCLI returns a CLI for the program Config.Hizo. If token is empty, it is not logged in.
+func (c *Cluster) NewCLI(token string) (*CLI, error) {
+	dir, err := os.MkdirTemp(c.Dir, "cli-")
+	if err != nil {
+		return nil, err
+	}
+	ca, tokenFile := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "token")
+	if err = os.WriteFile(ca, c.CA, 0o600); err == nil && token != "" {
+		err = os.WriteFile(tokenFile, []byte(token+"\n"), 0o600)
+	}
+	return &CLI{Dir: dir, hizo: c.Hizo, env: []string{
+		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "HIZO_ADDRS=" + strings.Join(c.Addrs(), ","), "HIZO_CACERT=" + ca,
+		"HIZO_TOKEN_FILE=" + tokenFile,
+	}}, err
+}
+
+// Run runs one command and returns its standard output. An error includes its standard error.
+func (c *CLI) Run(ctx context.Context, stdin string, args ...string) ([]byte, error) {
+	argv := slices.Concat(c.Prefix, []string{c.hizo}, args)
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	var stderr bytes.Buffer
+	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stderr = c.Dir, c.env, strings.NewReader(stdin), &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("hizo %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	return out, err
+}
+
+// Status returns what `hizo status` prints, even if it exits with an error because the cluster is
+// down. The timeout is that of its requests.
+func (c *CLI) Status(ctx context.Context, timeout time.Duration) (*hizov1.GetOverviewResponse, error) {
+	out, failed := c.Run(ctx, "", "status", "--json", "--timeout", fmt.Sprint(int(timeout.Seconds()), "s"))
+	status := &hizov1.GetOverviewResponse{}
+	if err := protojson.Unmarshal(out, status); err != nil {
+		return nil, errors.Join(failed, err)
+	}
+	return status, nil
+}
