@@ -56,7 +56,7 @@ var (
 
 // maxPrincipals bounds the table of per-principal limits. Principals are authenticated, so an
 // attacker cannot fill it. If it overflows, all buckets are reset.
-const maxPrincipals = 16 << 10
+const maxPrincipals = 14_000
 
 // Limiter holds the rate limits of one node. It is safe for concurrent use. If a limit is exceeded,
 // its Allow methods return an apierror with the reason RATE_LIMITED and the time to wait.
