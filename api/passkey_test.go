@@ -81,7 +81,7 @@ func TestStolenCookie(t *testing.T) {
 		{Vault: "ml", Path: "db"}, {Vault: "ml", Path: "other"},
 	}
 	for want, calls := range map[string]map[string]webCall{
-		"this takes a passkey": {
+		"this action requires a passkey": {
 			"reveal": webReveal("db", "password", 0),
 			"put":    webCallOf(secrets, S.Put, &hizov1.PutRequest{Vault: "ml", Path: "db", Fields: value}),
 			"update": webCallOf(secrets, S.Update, &hizov1.UpdateRequest{Vault: "ml", Path: "db", Set: value}),

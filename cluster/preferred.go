@@ -40,7 +40,8 @@ func (n *Node) isPreferred() bool {
 // couldLead reports whether this node is healthy enough to be the leader: it is unsealed, has disk
 // space and a working seal device, and a majority of the voters confirms its clock.
 func (n *Node) couldLead(ctx context.Context) bool {
-	if n.keys.Sealed() || n.replica.Disk.Status().Low || n.sealHealth.Load().Failing() {
+	if n.keys.Sealed() || n.replica.Disk.Status().Low || n.sealHealth.Load().Failing() ||
+		n.checkSeal(ctx, false) != nil { // the stored result is a few seconds old
 		return false
 	}
 	c, err := n.clock.Compare(ctx, nil)

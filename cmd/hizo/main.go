@@ -54,7 +54,7 @@ type grammar struct {
 
 	Run      run.Cmd         `cmd:"" group:"everyday" help:"Run a command with injected secrets."`
 	Secret   secret.Cmd      `cmd:"" group:"everyday" help:"Store, reveal and manage secrets."`
-	Pipeline pipeline.Cmd    `cmd:"" group:"everyday" help:"Manage pipelines: who runs them, and with which variables."`
+	Pipeline pipeline.Cmd    `cmd:"" group:"everyday" help:"Manage pipelines and their variables."`
 	Status   status.Cmd      `cmd:"" group:"everyday" help:"Show what needs attention, such as failing rotations."`
 	Search   search.Cmd      `cmd:"" group:"everyday" help:"Search secrets, pipelines and identities by name."`
 	Login    login.Cmd       `cmd:"" group:"everyday" help:"Log in and save the token in the token file."`
@@ -64,7 +64,7 @@ type grammar struct {
 	Rotation    rotation.Cmd    `cmd:"" group:"credentials" help:"Rotate secrets on a schedule or on demand."`
 	Lease       lease.Cmd       `cmd:"" group:"credentials" help:"Manage dynamic credentials, which last for one run."`
 	Upstream    upstream.Cmd    `cmd:"" group:"credentials" help:"Manage the servers behind the credential proxy."`
-	Agent       agent.Cmd       `cmd:"" group:"credentials" help:"Keep files, a command or a socket supplied with secrets."`
+	Agent       agent.Cmd       `cmd:"" group:"credentials" help:"Deliver secrets to files, a command or a socket."`
 	Integration integration.Cmd `cmd:"" group:"credentials" help:"Integrate with S3 clients and Slurm."`
 
 	Vault    vault.Cmd    `cmd:"" group:"access" help:"Create and list vaults."`

@@ -12,7 +12,7 @@ import (
 
 type checkCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
-	Token  bool   `help:"Also test and benchmark the TPM or HSM with temporary keys. The node can be running."`
+	Token  bool   `help:"Also test and benchmark the TPM or HSM with temporary keys. You can do this while the node runs."`
 }
 
 // Run reports all errors in a configuration file. Unless --token is given, it does not open any of

@@ -16,7 +16,7 @@ import (
 )
 
 type healthCmd struct {
-	Config  string        `required:"" type:"path" help:"Configuration file (YAML) of the node, with observe.listen."`
+	Config  string        `required:"" type:"path" help:"Configuration file (YAML) of the node. It must set observe.listen."`
 	Ready   bool          `help:"Check whether the node can serve clients now, not only whether it is alive."`
 	Timeout time.Duration `default:"3s" help:"How long to wait for the response."`
 }

@@ -25,9 +25,9 @@ type cli struct {
 	Server serverCmd `cmd:"" group:"run" help:"Run one node."`
 	Dev    dev.Cmd   `cmd:"" group:"run" help:"Run a development cluster on this machine."`
 	Check  checkCmd  `cmd:"" group:"run" help:"Validate a configuration file without starting the node."`
-	Health healthCmd `cmd:"" group:"run" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exits with 1 if not."`
+	Health healthCmd `cmd:"" group:"run" help:"Check whether the node is alive. Use --ready to check whether it can serve clients. Exits with 1 on failure."`
 
-	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a cluster from a backup. The cluster starts with only this node, which must be stopped."`
+	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a backup as a single-node cluster. Stop this node first."`
 	Recover recoverCmd `cmd:"" group:"recovery" help:"Continue with the remaining nodes after quorum is permanently lost. Without --confirm, it changes nothing."`
 
 	Identity   identityCmd   `cmd:"" group:"setup" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Generates the key if there is none."`

@@ -26,14 +26,14 @@ import (
 // PgBouncer's auth_file when Hizo rotates a database password. The server needs no local Hizo node
 // and no Hizo login. It is safe to kill at any time.
 type pgbouncerCmd struct {
-	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Listen address, which the rotation's auth_file_at option must reach (default :6433)."`
+	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Address to listen on (default :6433). It must be reachable at the rotation's auth_file_at address."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
-	PidFile  string   `required:"" placeholder:"FILE" help:"PgBouncer's pidfile."`
-	Roles    []string `required:"" placeholder:"ROLE" help:"The roles whose lines can be changed."`
-	KeyFile  string   `required:"" placeholder:"FILE" help:"File with the key that signs requests: the field pgbouncer_key of the administrator's secret."`
+	PidFile  string   `required:"" placeholder:"FILE" help:"Path to PgBouncer's PID file."`
+	Roles    []string `required:"" placeholder:"ROLE" help:"Database roles whose auth_file entries can be updated."`
+	KeyFile  string   `required:"" placeholder:"FILE" help:"File with the request signing key. It must match the pgbouncer_key field of the administrator's secret."`
 	TLSCert  string   `name:"tls-cert" placeholder:"FILE" help:"Certificate in PEM, for example PgBouncer's own."`
 	TLSKey   string   `name:"tls-key" placeholder:"FILE" help:"Private key of the certificate."`
-	NoTLS    bool     `name:"no-tls" help:"Listen without TLS, for a rotation with tls=disable."`
+	NoTLS    bool     `name:"no-tls" help:"Listen without TLS. The rotation must set tls=disable."`
 }
 
 // companionConnections limits open connections, so that unauthenticated clients cannot exhaust the

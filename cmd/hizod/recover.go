@@ -23,11 +23,11 @@ const probeTimeout = 2 * time.Second
 
 type recoverCmd struct {
 	Config  string   `required:"" type:"path" help:"Configuration file (YAML) of a remaining node, which must not be running."`
-	Report  []string `sep:"none" placeholder:"TEXT|FILE" help:"The report that this command printed on another remaining node, or a file with it; repeat for each node."`
-	Abandon []string `placeholder:"NODE" help:"A node that is permanently lost; repeat for each. It is removed from the cluster and must never start with its old disk again."`
-	By      string   `placeholder:"NAME" help:"Your name, for the audit log."`
-	Reason  string   `placeholder:"TEXT" help:"Reason for the recovery, for the audit log."`
-	Confirm string   `placeholder:"CODE" help:"Execute the plan that this command printed with this code."`
+	Report  []string `sep:"none" placeholder:"TEXT|FILE" help:"Report that this command printed on another remaining node, as text or a file. Repeat for each node."`
+	Abandon []string `placeholder:"NODE" help:"Name of a permanently lost node to remove. Repeat for each node. Never start such a node with its old disk again."`
+	By      string   `placeholder:"NAME" help:"Your name, to record in the audit log."`
+	Reason  string   `placeholder:"TEXT" help:"Reason to record in the audit log."`
+	Confirm string   `placeholder:"CODE" help:"Execute the recovery plan. Pass the confirmation code that was printed with the plan."`
 }
 
 // Run prints the node's state or a recovery plan. It makes changes only with --confirm.

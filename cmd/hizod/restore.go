@@ -26,14 +26,14 @@ import (
 )
 
 type restoreCmd struct {
-	Backup      string   `arg:"" help:"The backup: a file, or its name in the configured backup destination."`
+	Backup      string   `arg:"" help:"Path of a backup file, or the name of a backup in the configured destination."`
 	Config      string   `required:"" type:"path" help:"Configuration file (YAML) of the first node of the restored cluster."`
 	Trust       string   `required:"" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote, or that the last restore printed."`
-	Checkpoint  string   `type:"path" placeholder:"FILE" help:"The newest checkpoint that was kept outside the cluster (hizo audit checkpoint)."`
-	Waive       string   `placeholder:"REASON" help:"Restore even without a checkpoint, or if audit records up to it are lost. The reason is audited."`
-	Time        string   `placeholder:"TIME" help:"The current time from an independent clock, such as 2026-11-24T03:00Z. Required if this machine's clock is before the backup, or days after it."`
-	ShareFile   []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a key holder's share, encrypted or not; may be repeated (default: prompt, or read one per line from standard input)."`
-	Identity    []string `short:"i" type:"path" sep:"none" placeholder:"FILE" help:"File with an age identity that decrypts a share; may be repeated."`
+	Checkpoint  string   `type:"path" placeholder:"FILE" help:"Newest checkpoint from \"hizo audit checkpoint\" that you stored outside the cluster."`
+	Waive       string   `placeholder:"REASON" help:"Restore even if there is no checkpoint, or the backup lacks audit records that the checkpoint covers. The reason is recorded in the audit log."`
+	Time        string   `placeholder:"TIME" help:"Current time from an independent clock, such as 2026-11-24T03:00Z. Required if this machine's time is earlier than the backup's, or days later."`
+	ShareFile   []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a key holder's encrypted or plaintext share (default: prompt, or read one per line from standard input). Can be repeated."`
+	Identity    []string `short:"i" type:"path" sep:"none" placeholder:"FILE" help:"File with an age identity that decrypts a share. Can be repeated."`
 	TrustOutput string   `type:"path" placeholder:"FILE" help:"Write the trust file of the restored cluster to this file (default: standard output)."`
 }
 

@@ -17,7 +17,7 @@ type tpmCmd struct {
 
 	Prepare   tpmPrepareCmd   `cmd:"" default:"1" help:"Generate this node's keys in the machine's TPM, unless they exist. \"hizod tpm\" does the same."`
 	BootState tpmBootStateCmd `cmd:"" help:"Print this machine's boot state, for \"hizod tpm approve\"."`
-	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state, so that nodes can start in it. Needs no TPM and no configuration."`
+	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state so that nodes can start in it. Does not require a TPM or a configuration file."`
 	Remove    tpmRemoveCmd    `cmd:"" help:"Permanently delete this node's keys from the TPM. Without --confirm, it changes nothing."`
 }
 
@@ -96,7 +96,7 @@ func (*tpmBootStateCmd) Run(parent *tpmCmd, out output) error {
 }
 
 type tpmApproveCmd struct {
-	Key   string `required:"" type:"path" help:"The approver's private P-256 key (PKCS#8 in PEM), in a file of mode 0600 or a pipe."`
+	Key   string `required:"" type:"path" help:"Approver's P-256 private key (PKCS#8 in PEM). Must be a pipe or a file with mode 0600."`
 	State string `arg:"" help:"The boot state, such as 7=HEX,9=HEX."`
 }
 
@@ -129,7 +129,7 @@ func (c *tpmApproveCmd) Run(out output) error {
 }
 
 type tpmRemoveCmd struct {
-	Confirm string `placeholder:"NODE" help:"The name of this node."`
+	Confirm string `placeholder:"NODE" help:"Confirm the deletion by giving this node's name."`
 }
 
 // Run deletes the node's keys from the TPM, and deletes the TPM state file.

@@ -23,9 +23,9 @@ import (
 // Globals are the flags of every command.
 type Globals struct {
 	Addrs     []string      `env:"HIZO_ADDRS" placeholder:"HOST:PORT" help:"Client addresses of one or more nodes (HIZO_ADDRS)."`
-	CACert    string        `name:"cacert" env:"HIZO_CACERT" type:"path" placeholder:"FILE" help:"The cluster's CA in PEM (HIZO_CACERT)."`
+	CACert    string        `name:"cacert" env:"HIZO_CACERT" type:"path" placeholder:"FILE" help:"File with the cluster's CA certificate in PEM (HIZO_CACERT)."`
 	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"File that stores the token (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
-	Format    string        `enum:"table,json,yaml" default:"table" help:"Output as table, json or yaml."`
+	Format    string        `enum:"table,json,yaml" default:"table" help:"Output format: table, json or yaml."`
 	JSON      bool          `name:"json" help:"Short for --format json."`
 	Timeout   time.Duration `help:"Timeout for one request, including all retries. Default: 30s, or 2m while a node is working on it." placeholder:"TIME"`
 	Verbose   bool          `short:"v" help:"Report every retried request on standard error."`

@@ -61,7 +61,7 @@ func parseTime(text string, now time.Time) (Time, error) {
 
 // TimeRange holds the flags that limit a query to a period.
 type TimeRange struct {
-	Since Time `placeholder:"T" help:"Start of the period, in UTC: yesterday, 2026-01-31, \"2026-01-31 15:04\", or an age: 90m, 12h, 7d."`
+	Since Time `placeholder:"T" help:"Start of the period, in UTC. Accepts yesterday, a date (2026-01-31), a time (\"2026-01-31 15:04\") or an age (90m, 12h, 7d)."`
 	Until Time `placeholder:"T" help:"End of the period, exclusive. A date means the start of that day."`
 }
 

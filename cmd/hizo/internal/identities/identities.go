@@ -39,7 +39,7 @@ func Describe(s *cli.Session, cl *client.Client, principal string) error {
 
 // StopFlags are the flags of `hizo user stop` and `hizo workload stop`.
 type StopFlags struct {
-	Reason string           `placeholder:"TEXT" help:"Reason, for the audit log."`
+	Reason string           `placeholder:"TEXT" help:"Reason to record in the audit log."`
 	Since  cli.Time         `placeholder:"T" help:"Rotate only the values received since this time, such as 7d (default: all)."`
 	Keep   []cli.SecretName `placeholder:"VAULT/PATH" help:"Do not rotate these secrets."`
 }

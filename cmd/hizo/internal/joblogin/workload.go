@@ -36,9 +36,9 @@ import (
 // CI system or SPIFFE. The platform's credential and the resulting Hizo token are kept only in
 // memory.
 type Federated struct {
-	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. If no other login is set, HIZO_WORKLOAD_TOKEN_FILE is used."`
-	Kubernetes    bool   `xor:"who" help:"Log in as a workload with the pod's projected token in /var/run/secrets/hizo/token (or in the file that HIZO_KUBERNETES_TOKEN_FILE names)."`
-	GitHub        bool   `name:"github" xor:"who" help:"Log in as a workload with the identity of this GitHub Actions job (permissions: id-token: write)."`
+	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the JWT in this file. Use - for standard input. If no other login is set, HIZO_WORKLOAD_TOKEN_FILE is used."`
+	Kubernetes    bool   `xor:"who" help:"Log in as a workload with the pod's projected token in /var/run/secrets/hizo/token. Set HIZO_KUBERNETES_TOKEN_FILE to use another file."`
+	GitHub        bool   `name:"github" xor:"who" help:"Log in as a workload with the identity of this GitHub Actions job. Requires the \"id-token: write\" permission."`
 	GitLab        string `name:"gitlab" xor:"who" placeholder:"VARIABLE" help:"Log in as a workload with the GitLab token in this variable, which the job sets under id_tokens."`
 	SPIFFE        bool   `name:"spiffe" xor:"who" help:"Log in as a workload with an X.509-SVID from the SPIFFE Workload API (SPIFFE_ENDPOINT_SOCKET)."`
 	SPIFFEJWT     bool   `name:"spiffe-jwt" xor:"who" help:"Log in as a workload with a JWT-SVID from the SPIFFE Workload API."`
@@ -350,7 +350,7 @@ type Job struct {
 	Federated
 	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret ID. The token stays in memory."`
 	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret ID for --login-workload."`
-	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM), repeatedly while it is valid. The token stays in memory."`
+	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM). The login is repeated as needed while the certificate is valid. The token stays in memory."`
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Keep the job's GitHub, GitLab, Kubernetes or SPIFFE identity in the command's environment. The command can then log in as this workload."`
 

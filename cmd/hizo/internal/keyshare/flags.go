@@ -11,8 +11,8 @@ import (
 
 // Flags are the flags that locate the key holders' unseal shares.
 type Flags struct {
-	File      []string `arg:"" optional:"" type:"path" help:"Files with one share each, as with --share-file."`
-	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: prompt, or read standard input)."`
+	File      []string `arg:"" optional:"" type:"path" help:"Share files, each containing one share. Equivalent to --share-file."`
+	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with an encrypted or plaintext share (default: prompt, or read standard input). Can be repeated."`
 	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that decrypts an encrypted share."`
 }
 

@@ -33,7 +33,7 @@ import (
 // (Pdeathsig).
 type Cmd struct {
 	Nodes int    `help:"Number of nodes, 1 to 9 (default: 3, or as many as the cluster in --dir has)."`
-	Dir   string `default:"hizo-dev" type:"path" help:"Directory of the cluster. If it holds one, that cluster is started again."`
+	Dir   string `default:"hizo-dev" type:"path" help:"Data directory of the cluster. An existing cluster in it is restarted."`
 	HSM   string `name:"hsm" enum:"auto,softhsm,tpm,software" default:"auto" help:"Where each node keeps its keys: softhsm (a SoftHSM2 token), tpm (a software TPM, swtpm), software (a file), or auto (softhsm if it is installed)."`
 	Exec  string `placeholder:"CMD" help:"Run CMD in a shell that can use the cluster, then stop the cluster and exit with the exit code of CMD."`
 	JSON  bool   `kong:"-"` // the global --json flag

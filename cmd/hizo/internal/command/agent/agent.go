@@ -21,7 +21,7 @@ import (
 
 // Cmd is `hizo agent`.
 type Cmd struct {
-	Config string `required:"" type:"path" placeholder:"FILE" help:"Configuration in YAML: which files, command or socket get which secrets."`
+	Config string `required:"" type:"path" placeholder:"FILE" help:"YAML configuration file that defines which secrets to deliver, and where."`
 	Check  bool   `help:"Only validate the configuration and list the secrets that it requests."`
 
 	launch.BrokerFlags

@@ -14,10 +14,10 @@ import (
 // Cmd is `hizo audit`.
 type Cmd struct {
 	Who    whoCmd    `cmd:"" help:"Show who received a value by any method, newest first."`
-	What   whatCmd   `cmd:"" help:"Show which values an identity received, and which are still valid. With --rotate, invalidate them."`
-	Tail   tailCmd   `cmd:"" help:"Show the newest records. With --follow, keep showing new ones."`
+	What   whatCmd   `cmd:"" help:"Show which values an identity received, and which are still valid. Use --rotate to invalidate them."`
+	Tail   tailCmd   `cmd:"" help:"Show the newest records. Use --follow to stream new ones."`
 	Search searchCmd `cmd:"" help:"Search records, newest first."`
-	Export exportCmd `cmd:"" help:"Write an export that can be verified offline."`
+	Export exportCmd `cmd:"" help:"Export the audit log for offline verification."`
 	Prove  proveCmd  `cmd:"" help:"Prove that a record is in the log."`
 	Verify verifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
 

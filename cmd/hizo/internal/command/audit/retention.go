@@ -11,7 +11,7 @@ import (
 
 type retentionCmd struct {
 	Set  retentionSetCmd  `cmd:"" help:"Set how long the nodes keep archived records. A shorter period takes effect 24 hours after a SecurityEngineer confirms it."`
-	Show retentionShowCmd `cmd:"" help:"Show the retention, and which records the nodes have."`
+	Show retentionShowCmd `cmd:"" help:"Show the retention period and the range of records on the nodes."`
 }
 
 // retentionPeriod is a command-line argument that is either a nonzero duration or the word
@@ -30,7 +30,7 @@ func (k *retentionPeriod) UnmarshalText(text []byte) error {
 }
 
 type retentionSetCmd struct {
-	Keep retentionPeriod `required:"" placeholder:"TIME" help:"How long the nodes keep records, such as 90d, or forever."`
+	Keep retentionPeriod `required:"" placeholder:"TIME" help:"Retention period, such as 90d or forever."`
 	nowFlag
 }
 

@@ -12,14 +12,14 @@ import (
 )
 
 type searchCmd struct {
-	Principal  string           `placeholder:"P" help:"Only requests of this identity: user/NAME, workload/NAME or node/NAME."`
-	Resource   string           `placeholder:"VAULT/PATH" help:"Only requests on this resource; with a trailing slash, on everything below it."`
-	Action     []string         `placeholder:"A" help:"Only these actions, such as reveal, inject or login."`
-	Decision   string           `placeholder:"D" help:"Only this decision: allowed, denied or failed."`
-	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that users made as this pipeline."`
-	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins with this claim, such as slurm.job=42, and their requests."`
+	Principal  string           `placeholder:"P" help:"Filter by identity (user/NAME, workload/NAME or node/NAME)."`
+	Resource   string           `placeholder:"VAULT/PATH" help:"Filter by resource. Add a trailing slash to include everything below it."`
+	Action     []string         `placeholder:"A" help:"Filter by action, such as reveal, inject or login."`
+	Decision   string           `placeholder:"D" help:"Filter by decision: allowed, denied or failed."`
+	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Show only requests that users made as this pipeline."`
+	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Show only logins with this claim, such as slurm.job=42, and their requests."`
 	cli.TimeRange
-	ReleasesAndDenials bool `help:"Only records of released values and of denied or failed requests."`
+	ReleasesAndDenials bool `help:"Show only records of released values and of denied or failed requests."`
 	Limit              int  `default:"100" help:"Maximum number of results; 0 shows all."`
 }
 

@@ -13,10 +13,10 @@ import (
 
 type sinkCmd struct {
 	Test    sinkTestCmd    `cmd:"" help:"Send one test record to a receiver. The sink is not saved."`
-	Put     sinkPutCmd     `cmd:"" help:"Propose a sink, or new settings for one. It takes effect 24 hours after a SecurityEngineer has confirmed it."`
-	Delete  sinkDeleteCmd  `cmd:"" help:"Propose to delete a sink."`
-	Confirm sinkConfirmCmd `cmd:"" help:"Confirm a change to a sink or the retention that another user proposed."`
-	Cancel  sinkCancelCmd  `cmd:"" help:"Cancel a pending change to a sink or the retention."`
+	Put     sinkPutCmd     `cmd:"" help:"Propose a new or changed sink. The change takes effect 24 hours after a SecurityEngineer confirms it."`
+	Delete  sinkDeleteCmd  `cmd:"" help:"Propose deleting a sink."`
+	Confirm sinkConfirmCmd `cmd:"" help:"Confirm another user's proposed change to a sink or the retention period."`
+	Cancel  sinkCancelCmd  `cmd:"" help:"Cancel a pending change to a sink or the retention period."`
 	List    sinkListCmd    `cmd:"" help:"List the sinks and pending changes."`
 	Status  sinkStatusCmd  `cmd:"" help:"Show the progress of each sink. Exits with an error if a sink is failing."`
 	Resend  sinkResendCmd  `cmd:"" help:"Send a range of records again, after a receiver has lost them."`
@@ -26,10 +26,10 @@ type sinkCmd struct {
 type sinkFlags struct {
 	Name           string       `arg:"" help:"Name of the sink."`
 	Kind           string       `required:"" placeholder:"KIND" help:"Kind of receiver: file, syslog, relp, https, splunk, elastic, loki, otlp or s3."`
-	Option         []string     `placeholder:"K=V" sep:"none" help:"An option of the receiver, such as url=https://logs.example; K=@FILE reads a file; may be repeated. Options are not secret."`
-	CredentialFile string       `placeholder:"FILE" help:"File with the token or key for the receiver; - is standard input."`
+	Option         []string     `placeholder:"K=V" sep:"none" help:"Receiver option, such as url=https://logs.example. Use K=@FILE to read a file. Can be repeated. Options are not secret."`
+	CredentialFile string       `placeholder:"FILE" help:"File with the receiver's token or key, or - for standard input."`
 	Private        bool         `help:"Also send the addresses, reasons and claims of records."`
-	Archive        bool         `help:"Mark the sink as the archive: the nodes can prune records after reading them back from it."`
+	Archive        bool         `help:"Use this sink as the archive. Nodes can prune records after reading them back from it."`
 	LockFor        cli.Duration `placeholder:"TIME" help:"How long stored objects are locked against deletion."`
 	From           uint64       `placeholder:"N" help:"Number of the first record that a new sink gets. Default: the oldest."`
 }
@@ -47,7 +47,7 @@ func (f *sinkFlags) read(s *cli.Session) (sink *hizov1.Sink, credential []byte, 
 }
 
 type nowFlag struct {
-	Now bool `help:"Apply the change immediately, without a second approver. Only in a development cluster."`
+	Now bool `help:"Apply the change immediately, without a second approver. Requires a development cluster."`
 }
 
 type sinkTestCmd struct{ sinkFlags }

@@ -14,12 +14,12 @@ import (
 )
 
 type verifyCmd struct {
-	Export string `arg:"" optional:"" help:"The export, a directory of the archive, or - for standard input. Without it, the cluster's log is fetched and verified."`
+	Export string `arg:"" optional:"" help:"Export file or archive directory to verify, or - for standard input (default: the cluster's live log)."`
 	Trust  string `env:"HIZO_TRUST" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote (HIZO_TRUST)."`
 	State  string `type:"path" placeholder:"FILE" help:"Resume from the state in this file, and save the new state to it."`
 
 	MinSigners    int  `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the newest checkpoint has at least N members."`
-	Complete      bool `help:"Fail if older records are missing, as they are on the nodes after pruning."`
+	Complete      bool `help:"Fail if older records are missing, for example after pruning."`
 	AllowUnsigned bool `help:"Accept records after the newest checkpoint, which no member has signed yet."`
 }
 

@@ -11,11 +11,11 @@ import (
 )
 
 type whoCmd struct {
-	Secret    cli.SecretName `arg:"" name:"vault/path" help:"A secret, a lease role, or a pipeline with encrypted variables."`
-	Field     string         `placeholder:"F" help:"Only releases that included this field, or this encrypted variable."`
-	Version   uint32         `placeholder:"N" help:"Only this version."`
-	Principal string         `placeholder:"P" help:"Only releases to this identity."`
-	How       []string       `placeholder:"WAY" help:"Only these methods: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation, backup."`
+	Secret    cli.SecretName `arg:"" name:"vault/path" help:"Secret, lease role, or pipeline with encrypted variables to report on."`
+	Field     string         `placeholder:"F" help:"Filter by field or encrypted variable."`
+	Version   uint32         `placeholder:"N" help:"Filter by secret version."`
+	Principal string         `placeholder:"P" help:"Filter by the identity that received the value."`
+	How       []string       `placeholder:"WAY" help:"Filter by access method: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation or backup."`
 	cli.TimeRange
 	Limit int `default:"100" help:"Maximum number of results; 0 shows all."`
 }

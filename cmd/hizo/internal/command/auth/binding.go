@@ -23,8 +23,8 @@ type bindingPutCmd struct {
 	Name      string       `arg:"" help:"Name of the binding."`
 	Issuer    string       `required:"" placeholder:"NAME" help:"The identity provider that signs the tokens."`
 	Workload  string       `required:"" placeholder:"NAME" help:"The workload that such tokens log in as."`
-	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must match: 'repository == \"org/model\" && ref == \"refs/heads/main\"', or repository=org/model. May be repeated; all of them must hold."`
-	Condition string       `placeholder:"CEDAR" help:"A Cedar expression over context.claims that must also hold; @FILE reads it from a file."`
+	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must match, such as 'repository == \"org/model\" && ref == \"refs/heads/main\"' or repository=org/model. If you repeat the flag, all conditions must be true."`
+	Condition string       `placeholder:"CEDAR" help:"Cedar expression over context.claims that must also be true. Use @FILE to read it from a file."`
 	Carry     []string     `placeholder:"CLAIM" help:"Additional claims to pass to policies in context.claims."`
 	MaxTTL    cli.Duration `name:"max-ttl" placeholder:"DURATION" help:"Maximum lifetime of a token, including renewals (default: 1h; at most 24h)."`
 }
@@ -157,7 +157,7 @@ func (c *bindingDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type bindingTestCmd struct {
 	Name          string `arg:"" help:"Name of the binding."`
-	WorkloadToken string `default:"-" placeholder:"FILE" help:"File with the token (JWT), or with the certificates of an X.509-SVID in PEM; - for standard input."`
+	WorkloadToken string `default:"-" placeholder:"FILE" help:"File with a JWT or an X.509-SVID certificate chain (PEM). Use - for standard input."`
 }
 
 func (c *bindingTestCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -18,10 +18,10 @@ import (
 
 type idTokenCmd struct {
 	Setup    idTokenSetupCmd    `cmd:"" help:"Make the cluster an identity provider for its jobs, or change the publisher."`
-	Publish  idTokenPublishCmd  `cmd:"" help:"Write the discovery document and the public keys for a web server. Run it daily: it also rotates the keys."`
+	Publish  idTokenPublishCmd  `cmd:"" help:"Write the discovery document and public keys for a web server. Run this command daily, because it also rotates the keys."`
 	Allow    idTokenAllowCmd    `cmd:"" help:"Let the runs of a pipeline get tokens for an audience."`
 	Disallow idTokenDisallowCmd `cmd:"" help:"Remove an audience from a pipeline."`
-	Show     idTokenShowCmd     `cmd:"" help:"Show the URL and the keys."`
+	Show     idTokenShowCmd     `cmd:"" help:"Show the issuer URL and signing keys."`
 	Rotate   idTokenRotateCmd   `cmd:"" help:"Generate the next key ahead of schedule. It starts signing a day after it is published."`
 	Delete   idTokenDeleteCmd   `cmd:"" help:"Disable ID tokens and delete the keys."`
 }
@@ -46,8 +46,8 @@ func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
 }
 
 type idTokenSetupCmd struct {
-	URL       string `name:"url" required:"" placeholder:"URL" help:"URL at which your web server serves the published files: https://…"`
-	Publisher string `placeholder:"WORKLOAD" help:"A workload that may publish the keys (default: only SecurityEngineers)."`
+	URL       string `name:"url" required:"" placeholder:"URL" help:"HTTPS URL at which your web server serves the published files."`
+	Publisher string `placeholder:"WORKLOAD" help:"Workload that can publish the keys (default: only SecurityEngineers)."`
 }
 
 func (c *idTokenSetupCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -97,7 +97,7 @@ func writePublic(dir, file, text string) error {
 }
 
 type audienceArgs struct {
-	Pipeline string `arg:"" help:"The pipeline: VAULT/NAME."`
+	Pipeline string `arg:"" help:"Name of the pipeline, as VAULT/NAME."`
 	Audience string `arg:"" help:"The audience, exactly as the verifier expects it."`
 }
 
@@ -140,7 +140,7 @@ func (idTokenShowCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type idTokenRotateCmd struct {
-	Now bool `help:"After a leak: drop all other keys. Jobs get no tokens until the new key is published, after which it signs immediately."`
+	Now bool `help:"Delete all other keys, for example after a leak. Jobs get no tokens until the new key is published. It then starts signing immediately."`
 }
 
 func (c *idTokenRotateCmd) Run(s *cli.Session, cl *client.Client) error {

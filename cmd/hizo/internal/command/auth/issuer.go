@@ -23,21 +23,21 @@ type issuerCmd struct {
 type issuerPutCmd struct {
 	Name string `arg:"" help:"Name of the issuer in this cluster."`
 
-	URL         string `name:"url" xor:"whose" placeholder:"URL" help:"The issuer that its tokens name (claim iss): https://…"`
-	GitHub      bool   `name:"github" xor:"whose" help:"GitHub Actions: sets its URL, RS256, and --once."`
-	GitLab      bool   `name:"gitlab" xor:"whose" help:"gitlab.com: sets its URL, RS256, and --once."`
-	TrustDomain string `xor:"whose" placeholder:"NAME" help:"A SPIFFE trust domain, such as example.org; needs --bundle."`
+	URL         string `name:"url" xor:"whose" placeholder:"URL" help:"HTTPS URL of the issuer, as it appears in the iss claim."`
+	GitHub      bool   `name:"github" xor:"whose" help:"Use the preset for GitHub Actions, which sets the URL, RS256 and --once."`
+	GitLab      bool   `name:"gitlab" xor:"whose" help:"Use the preset for gitlab.com, which sets the URL, RS256 and --once."`
+	TrustDomain string `xor:"whose" placeholder:"NAME" help:"SPIFFE trust domain, such as example.org. Requires --bundle."`
 
 	Keys       string `xor:"keys" type:"path" placeholder:"FILE" help:"File with the provider's public keys (JWKS). The cluster uses these keys until the next \"auth issuer put\"."`
-	KeysURL    string `name:"keys-url" xor:"keys" placeholder:"URL" help:"Where the provider publishes its public keys (default: found by OpenID Connect discovery)."`
-	Bundle     string `xor:"keys" type:"path" placeholder:"FILE" help:"The trust bundle of --trust-domain: SPIFFE JSON, or certificates in PEM."`
-	CA         string `name:"ca" type:"path" placeholder:"FILE" help:"The CA of the issuer's server in PEM (default: the system's)."`
+	KeysURL    string `name:"keys-url" xor:"keys" placeholder:"URL" help:"URL of the provider's public keys (default: found by OpenID Connect discovery)."`
+	Bundle     string `xor:"keys" type:"path" placeholder:"FILE" help:"Trust bundle for --trust-domain, as SPIFFE JSON or PEM certificates."`
+	CA         string `name:"ca" type:"path" placeholder:"FILE" help:"CA certificate of the issuer's server, in PEM (default: the system's trusted CAs)."`
 	AllowLocal bool   `help:"Allow fetching the provider's keys from loopback and link-local addresses."`
 
-	Audience     []string     `placeholder:"TEXT" help:"Audience that the provider's tokens must name (claim aud; default: this cluster)."`
+	Audience     []string     `placeholder:"TEXT" help:"Required aud claim of the provider's tokens (default: this cluster)."`
 	Algorithm    []string     `placeholder:"ALG" help:"Accepted signature algorithms (default: RS256,ES256)."`
 	Once         bool         `help:"Accept each token for one login only."`
-	MaxAge       cli.Duration `placeholder:"DURATION" help:"Accept tokens only up to this time after they were issued (default: 25h)."`
+	MaxAge       cli.Duration `placeholder:"DURATION" help:"Maximum age of an accepted token (default: 25h)."`
 	RevokeLogins bool         `help:"Revoke all tokens issued through this identity provider."`
 }
 

@@ -13,17 +13,17 @@ type ssoCmd struct {
 	Put    ssoPutCmd    `cmd:"" help:"Set the identity provider for users. Revokes all single sign-on tokens."`
 	Show   ssoShowCmd   `cmd:"" help:"Show the identity provider for users."`
 	Delete ssoDeleteCmd `cmd:"" help:"Disable single sign-on and revoke its tokens."`
-	List   ssoListCmd   `cmd:"" help:"List which user is bound to which account at the provider."`
+	List   ssoListCmd   `cmd:"" help:"List users and their bound accounts at the identity provider."`
 	Unbind ssoUnbindCmd `cmd:"" help:"Unbind a user's account and revoke the tokens issued through it."`
 }
 
 type ssoPutCmd struct {
-	URL                    string `name:"url" required:"" placeholder:"URL" help:"The provider's issuer, exactly as its tokens name it: https://…"`
-	ClientID               string `name:"client-id" required:"" placeholder:"ID" help:"The client that you registered for this cluster."`
-	ClientSecretFile       string `placeholder:"FILE" help:"File with the client's secret, or - for standard input (default: a public client)."`
+	URL                    string `name:"url" required:"" placeholder:"URL" help:"HTTPS URL of the provider, exactly as it appears in the iss claim."`
+	ClientID               string `name:"client-id" required:"" placeholder:"ID" help:"OIDC client ID that you registered for this cluster."`
+	ClientSecretFile       string `placeholder:"FILE" help:"File with the client secret, or - for standard input. Omit it for a public client."`
 	DeviceCode             bool   `help:"Also allow command-line logins with a device code."`
 	DeviceCodeForEngineers bool   `help:"Also allow device codes for SecurityEngineers. An attacker who tricks one into entering a code gains that role."`
-	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"The CA of the provider's server in PEM (default: the system's)."`
+	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"CA certificate of the provider's server, in PEM (default: the system's trusted CAs)."`
 	AllowLocal             bool   `help:"Allow a provider at a loopback or link-local address."`
 }
 

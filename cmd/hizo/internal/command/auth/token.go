@@ -7,12 +7,12 @@ import (
 )
 
 type tokenCmd struct {
-	Renew  tokenRenewCmd  `cmd:"" help:"Renew your token, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
+	Renew  tokenRenewCmd  `cmd:"" help:"Renew your token, up to the limit that \"hizo whoami\" shows."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke all tokens of an identity immediately."`
 }
 
 type tokenRenewCmd struct {
-	TTL cli.Duration `placeholder:"DURATION" help:"New lifetime of the token, from now (the server sets the default and limits)."`
+	TTL cli.Duration `placeholder:"DURATION" help:"Requested lifetime of the token, counted from now. The server chooses the default and enforces a maximum."`
 }
 
 func (c *tokenRenewCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -20,7 +20,7 @@ func (c *tokenRenewCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type tokenRevokeCmd struct {
-	Principal string `arg:"" help:"user/NAME or workload/NAME."`
+	Principal string `arg:"" help:"Identity whose tokens to revoke, as user/NAME or workload/NAME."`
 }
 
 func (c *tokenRevokeCmd) Run(s *cli.Session, cl *client.Client) error {

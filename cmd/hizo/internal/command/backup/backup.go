@@ -82,9 +82,9 @@ func sizeText(n int64) string {
 }
 
 type verifyCmd struct {
-	File       string `arg:"" help:"The backup, or - for standard input."`
+	File       string `arg:"" help:"Backup file to verify, or - for standard input."`
 	Trust      string `env:"HIZO_TRUST" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote (HIZO_TRUST)."`
-	Checkpoint string `type:"path" placeholder:"FILE" help:"A checkpoint that was kept outside the cluster. It shows how many audit records the backup lacks."`
+	Checkpoint string `type:"path" placeholder:"FILE" help:"Checkpoint stored outside the cluster, used to count the audit records missing from the backup."`
 	MinSigners int    `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the backup has at least N members."`
 }
 

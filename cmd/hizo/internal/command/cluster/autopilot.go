@@ -24,7 +24,7 @@ func (autopilotShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type autopilotSetCmd struct {
 	Stabilize    *time.Duration `placeholder:"TIME" help:"How long a member must stay up to date before it becomes a voter."`
-	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always stay, and no member is removed while too few others are reachable."`
+	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always remain. No member is removed while too few others are reachable."`
 	NoCleanUp    bool           `xor:"cleanup" help:"Never remove unreachable members (the default)."`
 }
 

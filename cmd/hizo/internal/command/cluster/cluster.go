@@ -18,13 +18,13 @@ type Cmd struct {
 	Members    membersCmd       `cmd:"" help:"List the members."`
 	JoinToken  joinTokenCmd     `cmd:"" name:"join-token" help:"Create a one-time token that lets a new node join."`
 	Attest     attestCmd        `cmd:"" help:"Verify that a member's keys are in a TPM. Works before the member is approved."`
-	Approve    approveCmd       `cmd:"" help:"Approve a node that has joined, so that it may hold a share of the root key."`
-	Unseal     unsealCmd        `cmd:"" help:"Enter a key holder's share."`
+	Approve    approveCmd       `cmd:"" help:"Approve a joined node so that it can hold a share of the root key."`
+	Unseal     unsealCmd        `cmd:"" help:"Submit a key holder's share to unseal the cluster."`
 	Recover    recoverAccessCmd `cmd:"" name:"recover-access" help:"Request a new SecurityEngineer when none can log in (break-glass). Key holders must approve it."`
-	Seal       sealCmd          `cmd:"" help:"Seal the cluster: all reads and writes fail until key holders unseal it."`
+	Seal       sealCmd          `cmd:"" help:"Seal the cluster. All reads and writes fail until key holders unseal it."`
 	Quarantine quarantineCmd    `cmd:"" help:"Revoke a node's access to the cluster's keys immediately."`
-	Rotate     rotateCmd        `cmd:"" help:"Rotate some of the cluster's own keys now."`
-	Schedule   scheduleCmd      `cmd:"" help:"Rotate the cluster's own keys on a schedule."`
+	Rotate     rotateCmd        `cmd:"" help:"Rotate the cluster's internal keys or certificates now."`
+	Schedule   scheduleCmd      `cmd:"" help:"Rotate the cluster's internal keys on a schedule."`
 	Remove     removeCmd        `cmd:"" help:"Remove a node permanently and rotate the root key."`
 	Promote    promoteCmd       `cmd:"" help:"Promote a member to voter and give it a share of the root key."`
 	Demote     demoteCmd        `cmd:"" help:"Demote a voter to non-voter and remove its key share. It still replicates the log and serves clients."`
@@ -120,7 +120,7 @@ func (c *joinTokenCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type approveCmd struct {
 	Node        string `arg:"" help:"Name of the node."`
-	Fingerprint string `placeholder:"HEX" help:"Approve the node only if it has this key (default: approve the key that it has now, and show it)."`
+	Fingerprint string `placeholder:"HEX" help:"Expected fingerprint of the node's key. If omitted, the node's current key is approved and shown."`
 }
 
 func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -213,7 +213,7 @@ func (c *demoteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type timeCmd struct {
-	Reason string `placeholder:"TEXT" help:"Reason, for the audit log."`
+	Reason string `placeholder:"TEXT" help:"Reason to record in the audit log."`
 }
 
 func (c *timeCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -227,7 +227,7 @@ func (c *timeCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type transferCmd struct {
-	Node string `arg:"" optional:"" help:"The next leader (default: the voter that is most up to date)."`
+	Node string `arg:"" optional:"" help:"Node to make the leader (default: the most up-to-date voter)."`
 }
 
 func (c *transferCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -16,11 +16,11 @@ import (
 )
 
 type initCmd struct {
-	Bootstrap       string   `required:"" type:"path" placeholder:"FILE" help:"The file that the uninitialized node wrote into its data directory."`
-	KeyHolder       []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of a key holder, or @FILE; one flag for each key holder."`
+	Bootstrap       string   `required:"" type:"path" placeholder:"FILE" help:"Bootstrap file from the data directory of the uninitialized node."`
+	KeyHolder       []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"A key holder's age recipient (public key), or @FILE. Repeat for each key holder."`
 	Threshold       uint32   `required:"" placeholder:"N" help:"Number of key holders required to unseal the cluster."`
 	Name            string   `default:"hizo" help:"The cluster's name."`
-	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrollment code and the one-time link into this directory, which must not hold those of another cluster."`
+	Out             string   `type:"path" placeholder:"DIR" help:"Output directory for the CA certificate, trust file, encrypted shares, enrollment code and one-time link. It must not contain another cluster's files."`
 	RequireHardware bool     `help:"Reject nodes whose keys are not in an HSM or TPM."`
 }
 

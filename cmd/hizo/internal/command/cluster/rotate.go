@@ -10,10 +10,10 @@ import (
 )
 
 type rotateCmd struct {
-	Subject   string   `arg:"" help:"root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
-	KeyHolder []string `placeholder:"RECIPIENT" help:"key-holder-shares: the age recipient of a key holder, or @FILE; one flag for each (default: the same key holders as now)."`
-	Threshold uint32   `placeholder:"N" help:"key-holder-shares: number of key holders required to unseal the cluster (default: unchanged)."`
-	Abort     bool     `help:"key-holder-shares: discard new shares that are not active yet."`
+	Subject   string   `arg:"" help:"Keys to rotate: root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
+	KeyHolder []string `placeholder:"RECIPIENT" help:"A key holder's age recipient, or @FILE (default: the current key holders). Repeat for each key holder. Applies only to key-holder-shares."`
+	Threshold uint32   `placeholder:"N" help:"Number of key holders required to unseal the cluster (default: unchanged). Applies only to key-holder-shares."`
+	Abort     bool     `help:"Discard new shares that are not active yet. Applies only to key-holder-shares."`
 }
 
 func (c *rotateCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -15,11 +15,11 @@ type scheduleCmd struct {
 }
 
 type scheduleSetCmd struct {
-	Subject string       `arg:"" help:"root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
-	Every   cli.Duration `placeholder:"DURATION" help:"Interval, for example 720h."`
+	Subject string       `arg:"" help:"Keys to rotate: root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME."`
+	Every   cli.Duration `placeholder:"DURATION" help:"Interval between rotations, such as 720h."`
 	Cron    string       `placeholder:"EXPR" help:"Cron expression, for example \"0 3 1 * *\"."`
 	TZ      string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window (default UTC)."`
-	Window  string       `placeholder:"TEXT" help:"Start only in these hours, for example \"Sat,Sun 00:00-24:00\"."`
+	Window  string       `placeholder:"TEXT" help:"Time window in which rotations can start, such as \"Sat,Sun 00:00-24:00\"."`
 	Off     bool         `help:"Remove the schedule."`
 }
 

@@ -4,6 +4,6 @@ package integration
 
 // Cmd is `hizo integration`.
 type Cmd struct {
-	S3    s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Print an S3 key with its expiry, as an AWS credential_process."`
+	S3    s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Print an S3 key and its expiration time in the AWS credential_process format."`
 	Slurm slurmCmd         `cmd:"" help:"Give each Slurm job its own identity."`
 }

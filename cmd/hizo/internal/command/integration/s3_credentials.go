@@ -20,8 +20,8 @@ const (
 )
 
 type s3CredentialsCmd struct {
-	Secret   cli.SecretName `arg:"" name:"vault/path" help:"The secret, with the fields access_key_id and secret_access_key."`
-	Lifetime time.Duration  `default:"30m" help:"Lifetime of the key, from 16m to 1h. A rotation keeps the key valid that long."`
+	Secret   cli.SecretName `arg:"" name:"vault/path" help:"Secret that contains the fields access_key_id and secret_access_key."`
+	Lifetime time.Duration  `default:"30m" help:"Lifetime of the key, from 16m to 1h. The key stays valid for this long during a rotation."`
 
 	joblogin.Federated
 	Execution string `default:"s3-credentials" placeholder:"TEXT" help:"Name of this run in the audit log."`

@@ -25,13 +25,13 @@ type slurmCmd struct {
 }
 
 type slurmDir struct {
-	Dir string `type:"path" default:"/etc/slurm/hizo" placeholder:"DIR" help:"Directory of the scripts and the key, the same on all nodes (default: /etc/slurm/hizo)."`
+	Dir string `type:"path" default:"/etc/slurm/hizo" placeholder:"DIR" help:"Directory for the scripts and the signing key (default: /etc/slurm/hizo). Use the same path on all nodes."`
 }
 
 type slurmSetupCmd struct {
 	slurmDir
-	URL    string       `name:"url" default:"https://slurm.invalid" placeholder:"URL" help:"Name of this Slurm cluster in its tokens (claim iss). The URL is never contacted."`
-	MaxAge cli.Duration `default:"168h" placeholder:"DURATION" help:"Lifetime of a job's token; must cover the longest job (default: 7d)."`
+	URL    string       `name:"url" default:"https://slurm.invalid" placeholder:"URL" help:"Issuer URL (iss claim) that identifies this Slurm cluster in its tokens. The URL is never contacted."`
+	MaxAge cli.Duration `default:"168h" placeholder:"DURATION" help:"Lifetime of a job's token (default: 7d). It must cover the longest job."`
 }
 
 func (c *slurmSetupCmd) Run(s *cli.Session) error {

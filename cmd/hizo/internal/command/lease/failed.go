@@ -10,9 +10,9 @@ import (
 )
 
 type failedCmd struct {
-	List  failedListCmd  `cmd:"" help:"List users that could not be dropped, with the last error."`
+	List  failedListCmd  `cmd:"" help:"List leased users that could not be dropped, with the last error."`
 	Retry failedRetryCmd `cmd:"" help:"Try again to drop users that could not be dropped."`
-	Clear failedClearCmd `cmd:"" help:"Remove users from this list. They remain on their servers, where they can still log in."`
+	Clear failedClearCmd `cmd:"" help:"Stop tracking users that could not be dropped. They remain on their servers and can still log in."`
 }
 
 type failedListCmd struct {
@@ -29,7 +29,7 @@ func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 // user could not be dropped.
 type failedLeases struct {
 	ID  []string `arg:"" optional:"" name:"id" help:"IDs of the leases."`
-	All bool     `help:"All users that could not be dropped."`
+	All bool     `help:"Select all users that could not be dropped."`
 }
 
 type failedRetryCmd struct{ failedLeases }

@@ -17,15 +17,15 @@ type Cmd struct {
 	Show   showCmd   `cmd:"" help:"Show one lease."`
 	Renew  renewCmd  `cmd:"" help:"Renew your own lease."`
 	Revoke revokeCmd `cmd:"" help:"Revoke one lease, or all leases of a role, pipeline, identity or job."`
-	Failed failedCmd `cmd:"" help:"Manage users that could not be dropped at their server."`
+	Failed failedCmd `cmd:"" help:"Manage leased users that could not be dropped from their servers."`
 }
 
 // leaseScope holds the flags that filter leases by what they belong to.
 type leaseScope struct {
-	Role     string        `placeholder:"VAULT/ROLE" help:"Leases of this role."`
-	Pipeline string        `placeholder:"VAULT/NAME" help:"Leases of this pipeline."`
-	Identity string        `placeholder:"workload/NAME" help:"Leases of this identity."`
-	Claim    cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Leases whose login has this claim, such as slurm.job=42."`
+	Role     string        `placeholder:"VAULT/ROLE" help:"Select the leases of this role."`
+	Pipeline string        `placeholder:"VAULT/NAME" help:"Select the leases of this pipeline."`
+	Identity string        `placeholder:"workload/NAME" help:"Select the leases of this identity."`
+	Claim    cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Select the leases whose login has this claim, such as slurm.job=42."`
 }
 
 type listCmd struct {
@@ -114,7 +114,7 @@ func showLease(s *cli.Session, l *hizov1.Lease, err error) error {
 
 type renewCmd struct {
 	ID  string       `arg:"" name:"id" help:"ID of the lease."`
-	TTL cli.Duration `name:"ttl" default:"0s" placeholder:"TIME" help:"New lifetime of the lease, from now (default: the role's TTL)."`
+	TTL cli.Duration `name:"ttl" default:"0s" placeholder:"TIME" help:"New lifetime of the lease, counted from now (default: the role's TTL)."`
 }
 
 func (c *renewCmd) Run(s *cli.Session, cl *client.Client) error {

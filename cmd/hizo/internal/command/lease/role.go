@@ -20,7 +20,7 @@ type rolePutCmd struct {
 	Role   cli.LeaseRoleName `arg:"" name:"vault/role" help:"Name of the role."`
 	Kind   string            `required:"" placeholder:"KIND" help:"Kind of server: postgresql, mariadb or redis."`
 	Admin  string            `required:"" placeholder:"VAULT/PATH" help:"The secret with the username and password of the account that creates and drops users."`
-	Option []string          `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
+	Option []string          `placeholder:"K=V" sep:"none" help:"Server option, such as host=db.example. Use K=@FILE to read a file. Can be repeated."`
 	TTL    cli.Duration      `name:"ttl" default:"1h" placeholder:"TIME" help:"Lifetime of a lease."`
 	MaxTTL cli.Duration      `name:"max-ttl" default:"24h" placeholder:"TIME" help:"Maximum lifetime of a lease, including renewals."`
 	Limit  uint32            `default:"1000" placeholder:"N" help:"Maximum number of concurrent leases of this role."`

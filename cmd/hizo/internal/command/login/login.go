@@ -21,7 +21,7 @@ type Cmd struct {
 	PasswordStdin bool   `help:"Read the password from standard input."`
 
 	SSO  bool `name:"sso" xor:"who" help:"Log in as a user with single sign-on (SSO). You get a code to enter in a browser on any machine."`
-	Bind bool `help:"With --sso, the first time: bind your account to your user. Prompts for the one-time link, or reads it from standard input."`
+	Bind bool `help:"Bind your SSO account to your user on first login. Prompts for the one-time link, or reads it from standard input. Requires --sso."`
 
 	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Prompts for the code and a new password, or reads them as two lines from standard input."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
@@ -35,7 +35,7 @@ type Cmd struct {
 	Cert string `xor:"who" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM)."`
 	Key  string `type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 
-	TTL cli.Duration `placeholder:"DURATION" help:"Lifetime of the token (the server sets the default and limits)."`
+	TTL cli.Duration `placeholder:"DURATION" help:"Requested lifetime of the token. The server chooses the default and enforces a maximum."`
 }
 
 func (c *Cmd) Run(s *cli.Session) error {

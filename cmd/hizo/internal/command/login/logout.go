@@ -14,7 +14,7 @@ import (
 // LogoutCmd is `hizo logout`.
 type LogoutCmd struct {
 	All    bool `help:"Revoke the tokens of all your logins, not only this one."`
-	Leases bool `help:"Revoke the leases of this login too. In a job with HIZO_WORKLOAD_TOKEN_FILE: those of the job."`
+	Leases bool `help:"Also revoke the leases of this login. In a job that sets HIZO_WORKLOAD_TOKEN_FILE, revoke the job's leases."`
 	Force  bool `help:"Delete the token file even when no node can be reached to revoke the token."`
 }
 

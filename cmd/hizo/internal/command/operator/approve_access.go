@@ -11,8 +11,8 @@ import (
 )
 
 type approveAccessCmd struct {
-	ID      string `arg:"" help:"The ID that \"hizo cluster recover-access\" showed. Get it from the person who ran it."`
-	LinkFor string `placeholder:"USER" help:"The ID is from \"hizo user link USER --by-key-holders\". It does not create a SecurityEngineer."`
+	ID      string `arg:"" help:"Request ID printed by \"hizo cluster recover-access\". Get it from the person who ran that command."`
+	LinkFor string `placeholder:"USER" help:"Approve this user's link from \"hizo user link USER --by-key-holders\" instead of creating a SecurityEngineer."`
 	keyshare.Flags
 }
 

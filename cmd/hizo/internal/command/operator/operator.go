@@ -18,7 +18,7 @@ import (
 
 // Cmd is `hizo operator`.
 type Cmd struct {
-	Keygen  keygenCmd        `cmd:"" help:"Generate a key holder's key pair, a hybrid post-quantum age identity, and print its recipient."`
+	Keygen  keygenCmd        `cmd:"" help:"Generate a key holder's key pair (a hybrid post-quantum age identity) and print the public key."`
 	Shares  sharesCmd        `cmd:"" help:"Show the state of the key holders' shares, and write them into files."`
 	Approve approveAccessCmd `cmd:"" name:"approve-access" help:"Use your share to approve a new SecurityEngineer."`
 	Confirm confirmCmd       `cmd:"" help:"Confirm that you can read your new share. The new shares become active when enough key holders have done so."`

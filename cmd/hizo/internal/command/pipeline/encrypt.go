@@ -16,7 +16,7 @@ type encryptCmd struct {
 	Pipeline cli.PipelineName `required:"" placeholder:"VAULT/NAME" help:"The pipeline whose runs get the value."`
 	Name     string           `required:"" placeholder:"VAR" help:"The only variable that can receive the value."`
 	Key      string           `required:"" type:"path" placeholder:"FILE" help:"File with the pipeline's public key, as \"hizo pipeline key\" prints it."`
-	Expires  cli.Duration     `default:"90d" placeholder:"TIME" help:"How long runs can use the value, for example 90d or 12h; a year at most."`
+	Expires  cli.Duration     `default:"90d" placeholder:"TIME" help:"How long runs can use the value, such as 90d or 12h. The maximum is one year."`
 	From     string           `default:"-" placeholder:"FILE" help:"Read the value from a file instead of standard input."`
 }
 

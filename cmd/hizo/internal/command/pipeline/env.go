@@ -7,15 +7,15 @@ import (
 )
 
 type envCmd struct {
-	Set   envSetCmd   `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers can add one."`
+	Set   envSetCmd   `cmd:"" help:"Add or change a pipeline's variables. Only SecurityEngineers can add variables."`
 	Unset envUnsetCmd `cmd:"" help:"Remove variables from a pipeline."`
 }
 
 type envSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers can grant. So does a template with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=encrypted expects an encrypted variable in the job's own configuration. NAME=hizo:v1:... stores this encrypted variable in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name injects all fields under their own names, including those added later."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"Variables to set. NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, as does a template with such references in braces. Only SecurityEngineers can grant a field. NAME=hizo-connect://VAULT/NAME grants access to an upstream. NAME=encrypted expects an encrypted variable in the job's own configuration. NAME=hizo:v1:... stores an encrypted variable in the pipeline. NAME=@FILE reads any of these forms from a file. 'hizo://VAULT/PATH#*' without a name injects all fields under their own names, including fields added later."`
 
-	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that control which code runs. It does not apply to the fields of #*."`
+	AllowReserved bool `help:"Allow these references to set PATH, HOME, LD_* and other variables that control which code runs. Does not apply to fields injected with #*."`
 }
 
 func (c *envSetCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -10,8 +10,8 @@ import (
 
 type keyCmd struct {
 	pipelineOf
-	Rotate bool         `help:"Generate a new key first. Then re-encrypt the variables in your files: hizo pipeline reencrypt FILE..."`
-	Keep   cli.Duration `default:"30d" placeholder:"TIME" help:"With --rotate: how long variables encrypted to older keys can still be used, for example 30d, 12h, or 0s."`
+	Rotate bool         `help:"Generate a new key before printing it. Afterward, update your files with \"hizo pipeline reencrypt\"."`
+	Keep   cli.Duration `default:"30d" placeholder:"TIME" help:"How long variables encrypted with older keys remain usable, such as 30d, 12h or 0s. Applies only with --rotate."`
 	Output string       `short:"o" type:"path" placeholder:"FILE" help:"Write the key to a file instead of standard output."`
 }
 

@@ -29,15 +29,15 @@ type Cmd struct {
 	Disallow  disallowCmd  `cmd:"" help:"Stop users from running a pipeline, and revoke the leases of their runs."`
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
-	Key       keyCmd       `cmd:"" help:"Print or rotate the public key that variables are encrypted to."`
+	Key       keyCmd       `cmd:"" help:"Print or rotate the public key used to encrypt variables."`
 	Revoke    revokeCmd    `cmd:"" name:"revoke-encrypted" help:"Revoke an encrypted variable, so that runs no longer receive it."`
 	Encrypt   encryptCmd   `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
-	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
+	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the variables in files with the newest keys of their pipelines."`
 }
 
 // pipelineOf is the argument that names a command's pipeline.
 type pipelineOf struct {
-	Pipeline cli.PipelineName `arg:"" name:"vault/name" help:"The pipeline."`
+	Pipeline cli.PipelineName `arg:"" name:"vault/name" help:"Name of the pipeline."`
 }
 
 // showPipeline prints the pipeline that an RPC returned, or returns err if the RPC failed.
@@ -90,7 +90,7 @@ func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type listCmd struct {
-	Vault string `arg:"" optional:"" help:"Only pipelines of this vault."`
+	Vault string `arg:"" optional:"" help:"List only the pipelines in this vault."`
 }
 
 func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -163,7 +163,7 @@ func (c *identityRemoveCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type setCmd struct {
 	pipelineOf
-	Offline cli.Duration `required:"" placeholder:"TIME" help:"How long \"hizo agent\" can cache the values on disk, encrypted, so that a run can start while the cluster is unreachable: at most 24h; 0s disables it. Cached values stay usable for this time, even if access is revoked."`
+	Offline cli.Duration `required:"" placeholder:"TIME" help:"How long \"hizo agent\" can cache encrypted values on disk, so that runs can start while the cluster is unreachable. The maximum is 24h, and 0s disables caching. Cached values stay usable for this time, even if access is revoked."`
 }
 
 func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -178,7 +178,7 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type revokeCmd struct {
 	pipelineOf
-	Encrypted string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its ID from the audit log. All re-encrypted copies are revoked too."`
+	Encrypted string `arg:"" help:"Encrypted variable to revoke (hizo:v1:...), or its ID from the audit log. Use - for standard input. All re-encrypted copies are also revoked."`
 }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -13,7 +13,7 @@ import (
 )
 
 type reencryptCmd struct {
-	Files    []string         `arg:"" name:"file" sep:"none" help:"Files with variables: dotenv, YAML or JSON."`
+	Files    []string         `arg:"" name:"file" sep:"none" help:"Dotenv, YAML or JSON files to re-encrypt."`
 	Pipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Fail if a value belongs to a different pipeline."`
 	As       string           `placeholder:"FORMAT" help:"Format of the files: dotenv, yaml or json (default: detected from the file names)."`
 	DryRun   bool             `help:"Only show what would change."`

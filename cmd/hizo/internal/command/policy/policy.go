@@ -16,13 +16,13 @@ type Cmd struct {
 	List    listCmd    `cmd:"" help:"List all policies, including the built-in ones."`
 	Show    showCmd    `cmd:"" help:"Print a policy's text."`
 	Delete  deleteCmd  `cmd:"" help:"Delete a policy."`
-	Explain explainCmd `cmd:"" help:"Show which policies allow or deny a request, and what is missing for it."`
+	Explain explainCmd `cmd:"" help:"Show which policies allow or deny a request, and which permissions are missing."`
 	Who     whoCmd     `cmd:"" help:"Show who can get a secret's value, why, and how to revoke that access."`
 }
 
 type putCmd struct {
 	Name string `arg:"" help:"Name of the policy."`
-	File string `arg:"" name:"@file" help:"File with the policy's text, as FILE or @FILE; - for standard input."`
+	File string `arg:"" name:"@file" help:"Policy file, as FILE or @FILE. Use - for standard input."`
 }
 
 // policyText reads a policy from the named file, or from standard input if the name is "-". A
@@ -91,10 +91,10 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type explainCmd struct {
-	Principal string `arg:"" help:"user/NAME or workload/NAME."`
+	Principal string `arg:"" help:"Identity that makes the request, as user/NAME or workload/NAME."`
 	Action    string `arg:"" help:"The action, such as reveal, inject or put."`
-	Resource  string `arg:"" optional:"" help:"VAULT, VAULT/PATH, VAULT/PATH#FIELD or a reference (default: the whole system)."`
-	Pipeline  string `placeholder:"VAULT/NAME" help:"Evaluate as for \"hizo run --pipeline\" with this pipeline."`
+	Resource  string `arg:"" optional:"" help:"Resource to check, as VAULT, VAULT/PATH, VAULT/PATH#FIELD or a reference (default: the whole system)."`
+	Pipeline  string `placeholder:"VAULT/NAME" help:"Evaluate the request as if it came from \"hizo run --pipeline\" with this pipeline."`
 }
 
 func (c *explainCmd) Run(s *cli.Session, cl *client.Client) error {

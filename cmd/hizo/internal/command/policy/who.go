@@ -11,10 +11,10 @@ import (
 )
 
 type whoCmd struct {
-	Secret  string `arg:"" name:"vault/path" help:"The secret, or one field as VAULT/PATH#FIELD."`
-	Action  string `placeholder:"ACTION" help:"Only one of reveal, inject and connect."`
-	With    string `placeholder:"FILE" help:"Evaluate a draft policy without storing it, and show who would gain or lose access; - for standard input."`
-	Without string `placeholder:"POLICY" help:"Evaluate without this stored policy. With --with, the draft replaces it."`
+	Secret  string `arg:"" name:"vault/path" help:"Secret to check. Use VAULT/PATH#FIELD for a single field."`
+	Action  string `placeholder:"ACTION" help:"Filter by action: reveal, inject or connect."`
+	With    string `placeholder:"FILE" help:"Show who would gain or lose access under this draft policy, without storing it. Use - for standard input."`
+	Without string `placeholder:"POLICY" help:"Ignore this stored policy during evaluation. Add --with to replace it with a draft."`
 }
 
 func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {

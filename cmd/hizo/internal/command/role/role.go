@@ -22,7 +22,7 @@ const Help = "SecurityEngineer, Auditor, Operator or PipelineOwner."
 // roleOf holds the role and user arguments of a command.
 type roleOf struct {
 	Role string `arg:"" help:"${role}"`
-	Name string `arg:"" help:"The user: NAME, or user/NAME."`
+	Name string `arg:"" help:"Name of the user, as NAME or user/NAME."`
 }
 
 type grantCmd struct{ roleOf }

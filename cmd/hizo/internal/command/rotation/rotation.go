@@ -18,11 +18,11 @@ import (
 type Cmd struct {
 	Set     setCmd     `cmd:"" help:"Set the rotation schedule and target server of a secret."`
 	List    listCmd    `cmd:"" help:"List the configured rotations."`
-	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
+	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and which consumers might still use the old value."`
 	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything on the server."`
 	Run     runCmd     `cmd:"" help:"Rotate a secret now."`
 	Pause   pauseCmd   `cmd:"" help:"Pause a schedule. A rotation in progress continues."`
-	Resume  resumeCmd  `cmd:"" help:"Resume a paused schedule, counting from now."`
+	Resume  resumeCmd  `cmd:"" help:"Resume a paused schedule. The next rotation is scheduled from the current time."`
 	History historyCmd `cmd:"" help:"List the finished and failed rotations of a secret, newest first."`
 	Delete  deleteCmd  `cmd:"" help:"Delete a schedule. The secret is not changed."`
 }
@@ -38,16 +38,16 @@ func (c rotationOf) request() *hizov1.RotationRequest {
 
 type setCmd struct {
 	rotationOf
-	Every    cli.Duration `placeholder:"24h" xor:"when" help:"Time between two rotations."`
-	Cron     string       `placeholder:"\"0 3 * * *\"" xor:"when" help:"Times of the rotations, as in crontab(5)."`
+	Every    cli.Duration `placeholder:"24h" xor:"when" help:"Interval between rotations."`
+	Cron     string       `placeholder:"\"0 3 * * *\"" xor:"when" help:"Rotation schedule in crontab(5) format."`
 	TZ       string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window, such as Europe/Berlin (default: UTC)."`
-	Window   string       `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Start only in these hours. Separate several windows with semicolons."`
+	Window   string       `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Time window in which rotations can start. Separate multiple windows with semicolons."`
 	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
-	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
+	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"Target option, such as host=db.internal or admin=VAULT/PATH. Use NAME=@FILE to read a file. Can be repeated. Do not put secret values in options."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
-	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid. Does not apply to accounts that hold only one value."`
+	Grace    cli.Duration `default:"10m" help:"Minimum time that the old value stays valid. Does not apply to accounts that hold only one value."`
 	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
-	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: the maximum time that the old value stays valid."`
+	Deadline cli.Duration `placeholder:"24h" help:"Maximum time that the old value stays valid. Applies only with --wait-for-consumers."`
 	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
 }
 
@@ -204,7 +204,7 @@ func formatRetirement(r *hizov1.Rotation) string {
 }
 
 type listCmd struct {
-	Vault string `arg:"" optional:"" help:"Only rotations in this vault."`
+	Vault string `arg:"" optional:"" help:"List only the rotations in this vault."`
 }
 
 func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {

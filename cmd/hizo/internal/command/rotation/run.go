@@ -17,8 +17,8 @@ type runCmd struct {
 	rotationOf
 	Wait        bool          `help:"Wait until the new value is current."`
 	Finished    bool          `help:"Also wait until the old value has expired."`
-	Reset       bool          `help:"Set a new value even if the current one does not log in. The audit log records this."`
-	WaitTimeout time.Duration `default:"10m" help:"How long to wait. The rotation continues after that."`
+	Reset       bool          `help:"Set a new value even if logging in with the current one fails. The audit log records the reset."`
+	WaitTimeout time.Duration `default:"10m" help:"Maximum time to wait. The rotation continues after a timeout."`
 }
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {

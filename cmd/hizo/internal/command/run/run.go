@@ -25,27 +25,27 @@ import (
 // Cmd is `hizo run`.
 type Cmd struct {
 	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also accepts a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a template with references in braces."`
-	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this file, resolving references and encrypted variables. Precedence, from highest: --env, later files, earlier files, the pipeline."`
-	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A user needs \"hizo pipeline allow\" for it. A workload can omit the name, and gets its pipeline by default without --env, --env-file, --secret-file or --secret-fd."`
+	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this file, resolving references and encrypted variables. Files override the pipeline, later files override earlier ones, and --env overrides all files."`
+	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. Users need permission from \"hizo pipeline allow\". Workloads can omit the name. They get their pipeline by default unless you pass --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Do not set the variables of the workload's pipeline."`
 	Pristine      bool         `group:"variables" help:"Do not pass the current environment to the command."`
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
-	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command exits. On macOS and Windows, it is on disk."`
-	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file, and its path (/proc/self/fd/N) in the variable."`
-	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a fresh ID token of the pipeline in a file in memory, and its path in the variable (default: HIZO_ID_TOKEN_FILE)."`
+	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value to an in-memory file (tmpfs) and set the variable to its path. The file is removed when the command exits. On macOS and Windows, the file is on disk."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/self/fd/N)."`
+	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a valid ID token for the pipeline in an in-memory file. The variable NAME holds its path (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
 	Mask      bool   `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
 	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
-	Hold       bool          `group:"rotation" help:"Remain the command's parent and a consumer of its values until it exits. A rotation with --wait-for-consumers keeps them valid for that time, up to its deadline."`
+	Hold       bool          `group:"rotation" help:"Run the command as a child process and register as a consumer until it exits. A rotation with --wait-for-consumers keeps the values valid until then, or until its deadline."`
 	Watch      bool          `group:"rotation" help:"Watch the values for changes while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
-	OnChange   string        `group:"rotation" default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"With --watch: what to do after a value has changed."`
-	Splay      time.Duration `group:"rotation" default:"10s" help:"With --watch: maximum random delay before acting, so that not all jobs act at once."`
-	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to exit."`
-	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not exited after this time. With exec: the timeout of the reload command."`
+	OnChange   string        `group:"rotation" default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"Action to take when a value changes. Requires --watch."`
+	Splay      time.Duration `group:"rotation" default:"10s" help:"Maximum random delay before reacting to a change, so that jobs do not all react at once. Applies only with --watch."`
+	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"Signal that stops the command when --on-change is restart."`
+	KillAfter  time.Duration `group:"rotation" default:"30s" help:"Time to wait before killing the command during a restart. Also limits the reload command when --on-change is exec."`
 
 	launch.BrokerFlags `group:"proxy"`
 	joblogin.Job       `group:"login"`

@@ -11,8 +11,8 @@ import (
 
 // Cmd is `hizo search`.
 type Cmd struct {
-	Word []string `arg:"" optional:"" help:"Parts of the name, in any case and order."`
-	Kind string   `placeholder:"KIND" help:"Only names of this kind: identity, pipeline or secret."`
+	Word []string `arg:"" optional:"" help:"Words to find in names. Case and order are ignored."`
+	Kind string   `placeholder:"KIND" help:"Filter by kind: identity, pipeline or secret."`
 }
 
 func (c *Cmd) Run(s *cli.Session, cl *client.Client) error {

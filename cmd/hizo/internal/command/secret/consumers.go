@@ -11,8 +11,8 @@ import (
 )
 
 type consumersCmd struct {
-	Under cli.VaultPrefix `arg:"" optional:"" name:"vault[/path]" help:"Only consumers of this secret; with a trailing slash, of all secrets below it (default: all vaults)."`
-	Old   bool            `help:"Only consumers that keep an older version in use. A rotation waits for them."`
+	Under cli.VaultPrefix `arg:"" optional:"" name:"vault[/path]" help:"Secret whose consumers to list (default: all secrets). Add a trailing slash to include all secrets below a path."`
+	Old   bool            `help:"Show only consumers that still use an older version. A rotation waits for them."`
 }
 
 func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {

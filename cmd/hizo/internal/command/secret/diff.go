@@ -12,9 +12,9 @@ import (
 )
 
 type diffCmd struct {
-	Secrets []string `arg:"" sep:"none" name:"vault/path" help:"Up to 8 secrets, each with an optional @VERSION. One secret alone compares its previous version, or the given one, with the current one."`
+	Secrets []string `arg:"" sep:"none" name:"vault/path" help:"Up to 8 secrets to compare, each with an optional @VERSION. For a single secret, the current version is compared with the previous or specified version."`
 	Names   bool     `help:"Compare only the field names, which requires no reveal permission."`
-	Check   bool     `help:"Exit with code 1 if a field is missing somewhere."`
+	Check   bool     `help:"Exit with code 1 if any compared secret lacks a field that another has."`
 }
 
 func (c *diffCmd) Run(s *cli.Session, cl *client.Client) error {

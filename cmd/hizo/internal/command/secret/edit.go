@@ -19,9 +19,9 @@ import (
 )
 
 type editCmd struct {
-	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret. The editor is $VISUAL, $EDITOR or vi."`
-	Prompt bool           `help:"Prompt for the changes instead of starting an editor, and reveal nothing. This is the default on a machine without an in-memory file system."`
-	Reason string         `default:"edit" placeholder:"TEXT" help:"Reason, for the audit log."`
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"Secret to edit. The editor is $VISUAL, $EDITOR or vi."`
+	Prompt bool           `help:"Prompt for changes instead of opening an editor. No values are revealed. This is the default on machines without an in-memory file system."`
+	Reason string         `default:"edit" placeholder:"TEXT" help:"Reason to record in the audit log."`
 }
 
 func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {

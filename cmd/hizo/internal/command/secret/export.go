@@ -16,10 +16,10 @@ import (
 )
 
 type exportCmd struct {
-	Where  string `arg:"" optional:"" name:"vault[/path]" help:"One secret; a vault, or a path that ends with a slash, for all secrets below it; nothing for all vaults."`
-	Dotenv bool   `help:"Write one secret as a .env file, in which every value is text. The default is JSON."`
+	Where  string `arg:"" optional:"" name:"vault[/path]" help:"Secret, vault or path to export (default: all vaults). End a path with a slash to export all secrets below it."`
+	Dotenv bool   `help:"Export one secret as a .env file instead of JSON. All values become text."`
 	Out    string `short:"o" type:"path" placeholder:"FILE" help:"Write a new file that only you can read, instead of standard output."`
-	Reason string `default:"export" placeholder:"TEXT" help:"Reason, for the audit log."`
+	Reason string `default:"export" placeholder:"TEXT" help:"Reason to record in the audit log."`
 }
 
 func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {

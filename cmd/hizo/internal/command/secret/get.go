@@ -18,7 +18,7 @@ type getCmd struct {
 	Field   string         `placeholder:"FIELD" help:"Print only the value of this field."`
 	Out     string         `type:"path" placeholder:"FILE" help:"Write the value of --field, byte for byte, into a new file that only you can read."`
 	Version uint32         `placeholder:"N" help:"Reveal this version instead of the current one."`
-	Reason  string         `placeholder:"TEXT" help:"Reason, for the audit log."`
+	Reason  string         `placeholder:"TEXT" help:"Reason to record in the audit log."`
 }
 
 func (c *getCmd) Run(s *cli.Session, cl *client.Client) error {

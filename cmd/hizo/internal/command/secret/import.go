@@ -21,12 +21,12 @@ import (
 const maxImport = 64 << 20
 
 type importCmd struct {
-	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"The secret. A file with several secrets is stored below this vault or path, and an export of all vaults below /. A missing vault is created."`
-	File       string           `arg:"" optional:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input. With --from vault: the source MOUNT[/PATH] (default: the destination's name, or everything if both are omitted)."`
-	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Read plain names and values as env, json or yaml, instead of detecting the format. vault reads from the running Vault or OpenBao at VAULT_ADDR."`
+	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"Destination secret. For a file with several secrets, specify a vault or path. For an export of all vaults, specify /. The vault is created if it does not exist."`
+	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
+	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Input format (default: detected). Use env, json or yaml for plain names and values. Use vault to read from the Vault or OpenBao server at VAULT_ADDR."`
 	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). It is created if necessary."`
-	NoPipeline bool             `xor:"pipeline" help:"Only store the values."`
-	Replace    bool             `help:"Drop the fields that the file lacks. With --from vault: also overwrite newer values."`
+	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
+	Replace    bool             `help:"Remove fields that are not in the file. An import from a Vault server also overwrites newer values."`
 	DryRun     bool             `help:"Only show what would happen."`
 }
 

@@ -16,9 +16,9 @@ import (
 
 type putCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Where to store the secret."`
-	Fields  []string       `arg:"" name:"field" help:"FIELD alone prompts for the value; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
-	Cas     *uint32        `placeholder:"N" help:"Store only if the current version is N; 0 means that the secret must not exist."`
-	Replace bool           `help:"Drop the fields of the current version that are not given here."`
+	Fields  []string       `arg:"" name:"field" help:"Fields to store. FIELD prompts for the value. FIELD=- reads standard input. FIELD=@FILE reads a file. FIELD=VALUE sets the value directly and exposes it in your shell history."`
+	Cas     *uint32        `placeholder:"N" help:"Store only if the current version is N. Use 0 to require that the secret does not exist."`
+	Replace bool           `help:"Remove existing fields that you do not specify."`
 }
 
 func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -15,7 +15,7 @@ import (
 // Cmd is `hizo secret`.
 type Cmd struct {
 	Import    importCmd    `cmd:"" help:"Import a .env, JSON or YAML file or another tool's export, and add the values to a pipeline."`
-	Export    exportCmd    `cmd:"" help:"Reveal a secret, a vault or everything, in a form that \"hizo secret import\" reads."`
+	Export    exportCmd    `cmd:"" help:"Export secrets in plaintext, in a format that \"hizo secret import\" reads."`
 	Put       putCmd       `cmd:"" help:"Store a new version of a secret, with all its fields."`
 	Set       setCmd       `cmd:"" help:"Change or add fields. Other fields are kept."`
 	Unset     unsetCmd     `cmd:"" help:"Remove fields. Other fields are kept."`
@@ -24,7 +24,7 @@ type Cmd struct {
 	Fields    fieldsCmd    `cmd:"" help:"List the names of a secret's fields."`
 	Diff      diffCmd      `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
 	Get       getCmd       `cmd:"" help:"Reveal a secret. Requires the SecurityEngineer role."`
-	List      listCmd      `cmd:"" help:"List the paths of a vault."`
+	List      listCmd      `cmd:"" help:"List the secret paths in a vault."`
 	Versions  versionsCmd  `cmd:"" help:"List the versions of a secret."`
 	Delete    deleteCmd    `cmd:"" help:"Delete versions. \"hizo secret undelete\" restores them."`
 	Undelete  undeleteCmd  `cmd:"" help:"Restore deleted versions."`
@@ -66,7 +66,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type versionsCmd struct {
-	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 }
 
 func (c *versionsCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -84,7 +84,7 @@ func versionTable(items []*hizov1.VersionsResponse_Item) cli.Table {
 }
 
 type deleteCmd struct {
-	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 	Version []uint32       `placeholder:"N" help:"Versions to delete (default: the current one)."`
 }
 
@@ -94,7 +94,7 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type undeleteCmd struct {
-	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 	Version []uint32       `placeholder:"N" help:"Versions to restore (default: the current one)."`
 }
 
@@ -104,7 +104,7 @@ func (c *undeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type destroyCmd struct {
-	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 	Version []uint32       `required:"" placeholder:"N" help:"Versions to destroy."`
 	DryRun  bool           `help:"Only show what would be destroyed."`
 	Yes     bool           `help:"Skip the confirmation prompt."`
@@ -167,8 +167,8 @@ func versionList(versions []uint32) string {
 }
 
 type unsetCmd struct {
-	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
-	Fields []string       `arg:"" name:"field" help:"Names of the fields. Earlier versions keep them."`
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
+	Fields []string       `arg:"" name:"field" help:"Fields to remove. Earlier versions keep them."`
 	Cas    *uint32        `placeholder:"N" help:"Store only if the current version is N."`
 }
 
@@ -180,7 +180,7 @@ func (c *unsetCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type rollbackCmd struct {
-	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 	Version uint32         `placeholder:"N" help:"The version to restore (default: the previous one)."`
 }
 
@@ -219,7 +219,7 @@ func lastVersions(s *cli.Session, cl *client.Client, secret cli.SecretName) (pre
 }
 
 type fieldsCmd struct {
-	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
 	Version uint32         `placeholder:"N" help:"List the fields of this version instead of the current one."`
 }
 

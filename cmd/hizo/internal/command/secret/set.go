@@ -7,8 +7,8 @@ import (
 )
 
 type setCmd struct {
-	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
-	Fields []string       `arg:"" sep:"none" name:"field" help:"FIELD alone prompts for the value; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD= is an empty value; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
+	Fields []string       `arg:"" sep:"none" name:"field" help:"Fields to set. FIELD prompts for the value. FIELD=- reads standard input. FIELD=@FILE reads a file. FIELD= sets an empty value. FIELD=VALUE sets the value directly and exposes it in your shell history."`
 	Cas    *uint32        `placeholder:"N" help:"Store only if the current version is N."`
 }
 

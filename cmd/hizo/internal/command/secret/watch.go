@@ -14,8 +14,8 @@ import (
 )
 
 type watchCmd struct {
-	Under  cli.VaultPrefix  `arg:"" optional:"" name:"vault[/prefix]" help:"Watch all secrets of this vault, or below this prefix (default without --secret: those of the pipeline that this workload runs)."`
-	Secret []cli.SecretName `short:"s" placeholder:"VAULT/PATH" help:"Watch this secret; may be repeated."`
+	Under  cli.VaultPrefix  `arg:"" optional:"" name:"vault[/prefix]" help:"Vault or path prefix to watch. If you omit both this argument and --secret, the secrets of the workload's pipeline are watched."`
+	Secret []cli.SecretName `short:"s" placeholder:"VAULT/PATH" help:"Secret to watch. Can be repeated."`
 	Cursor string           `type:"path" placeholder:"FILE" help:"Save the position in this file, and resume from it."`
 	Limit  int              `short:"n" placeholder:"N" help:"Exit after N changes."`
 }

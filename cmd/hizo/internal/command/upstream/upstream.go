@@ -15,11 +15,11 @@ import (
 
 // Cmd is `hizo upstream`.
 type Cmd struct {
-	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running proxies apply the change."`
-	Check  checkCmd  `cmd:"" help:"Log in from this machine, and report what a job could do to learn or replace the credential."`
+	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running credential proxies apply the change."`
+	Check  checkCmd  `cmd:"" help:"Test the upstream login from this machine, and report how a job could read or change the credential."`
 	List   listCmd   `cmd:"" help:"List the upstreams of a vault."`
 	Show   showCmd   `cmd:"" help:"Show an upstream."`
-	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its proxies stop opening connections."`
+	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its credential proxies stop opening connections."`
 }
 
 type upstreamOf struct {
@@ -33,10 +33,10 @@ func (c upstreamOf) request() *hizov1.UpstreamRequest {
 type putCmd struct {
 	upstreamOf
 	Kind      string   `required:"" placeholder:"KIND" help:"Kind of server: postgresql or http."`
-	Secret    string   `placeholder:"VAULT/PATH" help:"The secret with which the proxy logs in. With --lease-role, it holds only the client certificate."`
-	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that creates a user for each proxy."`
-	Option    []string `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
-	Record    string   `default:"count" enum:"count,each" placeholder:"HOW" help:"count: record the number of connections every ten seconds. each: record each one before it opens."`
+	Secret    string   `placeholder:"VAULT/PATH" help:"Secret that the credential proxy logs in with. If you set --lease-role, the secret holds only the client certificate."`
+	LeaseRole string   `placeholder:"VAULT/ROLE" help:"Lease role that creates a user for each credential proxy."`
+	Option    []string `placeholder:"K=V" sep:"none" help:"Server option, such as host=db.example. Use K=@FILE to read a file. Can be repeated."`
+	Record    string   `default:"count" enum:"count,each" placeholder:"HOW" help:"How to audit connections. Use count to record their number every ten seconds, or each to record every connection before it opens."`
 }
 
 func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {

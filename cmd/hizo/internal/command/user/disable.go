@@ -15,7 +15,7 @@ import (
 
 type disableCmd struct {
 	Name   string   `arg:"" help:"Name of the user."`
-	Revoke []string `xor:"grants" placeholder:"NAME" help:"Revoke these grants that the user created, and the tokens issued through them. \"all\" revokes every listed grant."`
+	Revoke []string `xor:"grants" placeholder:"NAME" help:"Revoke these grants that the user created, and the tokens issued through them. Use \"all\" to revoke every listed grant."`
 	Keep   bool     `xor:"grants" help:"Keep all grants that the user created."`
 }
 

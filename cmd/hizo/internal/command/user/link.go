@@ -11,11 +11,11 @@ import (
 
 type linkCmd struct {
 	Name         string `arg:"" help:"Name of the user."`
-	Web          string `placeholder:"URL" help:"Address of the web UI, such as https://hizo.example.com. The link begins with it."`
-	Account      bool   `help:"The link also binds an account of the identity provider. Anyone who has it can then log in as the user."`
-	Replace      bool   `xor:"replace" help:"The new passkey replaces the user's other passkeys."`
-	Login        bool   `xor:"login" help:"The link also logs in once. Only on a development cluster."`
-	ByKeyHolders bool   `xor:"replace,login" help:"For the only SecurityEngineer: create a link for a passkey and an account, which works once enough key holders have approved it."`
+	Web          string `placeholder:"URL" help:"Base URL of the web UI, such as https://hizo.example.com."`
+	Account      bool   `help:"Let the link also bind an SSO account. Anyone with the link can then log in as the user."`
+	Replace      bool   `xor:"replace" help:"Replace the user's existing passkeys with the new one."`
+	Login        bool   `xor:"login" help:"Let the link also log the user in once. Requires a development cluster."`
+	ByKeyHolders bool   `xor:"replace,login" help:"Create a link that adds a passkey and an SSO account after enough key holders approve it. Use this if you are the only SecurityEngineer."`
 }
 
 // Run generates the code of a one-time link locally. The cluster receives only the code's hash.

@@ -19,9 +19,9 @@ type Cmd struct {
 	Show     showCmd     `cmd:"" help:"Show a user's roles, logins, certificates and consumers."`
 	Disable  disableCmd  `cmd:"" help:"Disable a user and revoke their tokens. You choose which of their grants to revoke."`
 	Enable   enableCmd   `cmd:"" help:"Re-enable a disabled user."`
-	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a user, revoke their leases, and rotate the values they received, with no grace period."`
+	Stop     stopCmd     `cmd:"" help:"Disable a user in an emergency. Revokes their leases and rotates the values they received, with no grace period."`
 	Password passwordCmd `cmd:"" help:"Set a user's password."`
-	Link     linkCmd     `cmd:"" help:"Create a one-time link with which another user adds a passkey in the web UI."`
+	Link     linkCmd     `cmd:"" help:"Create a one-time link that lets another user add a passkey in the web UI."`
 	Passkey  passkeyCmd  `cmd:"" help:"List and revoke passkeys for the web UI, and verify what they signed."`
 }
 
@@ -62,7 +62,7 @@ func (c *enableCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type passwordCmd struct {
 	Name          string `arg:"" help:"Name of the user."`
-	PasswordStdin bool   `help:"Read the new password from standard input. For your own password, put the current one in the line before it."`
+	PasswordStdin bool   `help:"Read the new password from standard input. To change your own, put the current password on the first line."`
 }
 
 func (c *passwordCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -17,10 +17,10 @@ type Cmd struct {
 	Create   createCmd   `cmd:"" help:"Create the identity of a job or service."`
 	List     listCmd     `cmd:"" help:"List workloads."`
 	Show     showCmd     `cmd:"" help:"Show a workload's roles, logins, certificates and consumers."`
-	SecretID secretIDCmd `cmd:"" name:"secret-id" help:"Create a secret ID for a workload's next login, or for several."`
+	SecretID secretIDCmd `cmd:"" name:"secret-id" help:"Create a secret ID that a workload uses to log in."`
 	Disable  disableCmd  `cmd:"" help:"Disable a workload and revoke all its tokens."`
 	Enable   enableCmd   `cmd:"" help:"Re-enable a disabled workload."`
-	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a workload, revoke its leases, and rotate the values it received, with no grace period."`
+	Stop     stopCmd     `cmd:"" help:"Disable a workload in an emergency. Revokes its leases and rotates the values it received, with no grace period."`
 }
 
 type createCmd struct {
@@ -42,7 +42,7 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 type secretIDCmd struct {
 	Name string       `arg:"" help:"Name of the workload."`
 	TTL  cli.Duration `placeholder:"DURATION" help:"How long the secret ID can be used (default 1h)."`
-	Uses *uint32      `placeholder:"N" help:"Number of logins that the secret ID allows (default 1). Vault clients log in repeatedly."`
+	Uses *uint32      `placeholder:"N" help:"Number of logins that the secret ID allows (default 1). Increase it for Vault clients, which log in repeatedly."`
 	Out  string       `type:"path" placeholder:"FILE" help:"Write the secret ID into a new file that only its owner can read."`
 }
 
