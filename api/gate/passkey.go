@@ -159,7 +159,7 @@ func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof stri
 	}
 	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.RPID != passkey.RPID(s.Origin) })
 	if len(keys) == 0 {
-		return "", Deny("this takes a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
+		return "", Deny("this action requires a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
 	}
 	if text == "" {
 		return "", PasskeyNeeded(passkey.RequestOptions(s.Origin, s.Challenge(), CredentialIDs(keys)))

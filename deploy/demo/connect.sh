@@ -61,5 +61,5 @@ wait "$job" || fail "the job failed; see $LOOT/output"
 
 step "The package has leaked everything again, and has none of the three passwords"
 search "no password"
-say "The job could still use its connection, and read the token of this hizo run: see docs/concepts/threat-model.md, Brokered connections."
+say "The job could still use its connection, and read the token of this hizo run: see docs/concepts/threat-model.md, Credential proxy."
 unset passwords LOOT
