@@ -114,9 +114,10 @@ type watcher struct {
 	req   *hizov1.WatchRequest
 	yield func(Change, error) bool
 
-	begun    bool  // at least one stream has delivered a message
-	ended    bool  // the caller has stopped iterating
-	denial   error // the denial that ended the last stream; nil once another stream has begun
+	begun    bool   // at least one stream has delivered a message
+	ended    bool   // the caller has stopped iterating
+	denial   error  // the denial that ended the last stream; nil once another stream has begun
+	token    string // the token that the client had when the last stream began
 	affinity *affinity
 }
 
@@ -125,11 +126,22 @@ const (
 	backoffResetAfter = 10 * time.Second // how long a stream must stay open to reset the reconnect backoff
 )
 
+// hasNewToken reports whether the client has logged in again since the last stream began.
+func (w *watcher) hasNewToken(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	token, err := w.c.CurrentToken(ctx)
+	return err == nil && token != w.token
+}
+
 func (w *watcher) run(ctx context.Context) error {
 	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // this call is used only for its backoff state
 	for {
 		opened := time.Now()
 		received, err := w.stream(ctx)
+		if IsReason(w.denial, hizov1.ReasonUnauthenticated) && !IsDenial(err) && w.hasNewToken(ctx) {
+			w.denial = nil // it concerned only the old token
+		}
 		switch {
 		case w.ended:
 			return nil
@@ -176,6 +188,7 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 	if w.denial != nil {
 		stopTimer = time.AfterFunc(denialTimeout, func() { leave(nil) }).Stop
 	}
+	token, _ := w.c.CurrentToken(ctx) // the call below reports any error
 	stream, err := w.c.Watches().Watch(ctx, w.req)
 	if err != nil {
 		return false, err
@@ -193,7 +206,7 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 		}
 		if !received {
 			stopTimer()
-			received, w.begun, w.denial = true, true, nil
+			received, w.begun, w.denial, w.token = true, true, nil, token
 			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {

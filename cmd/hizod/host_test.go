@@ -348,7 +348,7 @@ files: [{path: value, template: '{{variable "V"}}',
 				t.Errorf("want dropped lines: %v", state.drops)
 			}
 			for _, p := range []*program{agent, node} {
-				if ignored := p.status("SigIgn"); strings.Trim(ignored, "0") != "" {
+				if ignored := p.status("SigIgn"); ignoresSignals(ignored) {
 					t.Errorf("children of %q would ignore the signals %s", p.Args[2], ignored)
 				}
 				h.must(p.Process.Signal(unix.SIGTERM))
@@ -363,6 +363,14 @@ files: [{path: value, template: '{{variable "V"}}',
 	}
 }
 
+// ignoresSignals reports whether a SigIgn mask from /proc has a signal, or is malformed. Signals 32
+// and 33 do not count: they belong to the C library, and GNU make starts its commands with them
+// ignored.
+func ignoresSignals(mask string) bool {
+	bits, err := strconv.ParseUint(strings.TrimSpace(mask), 16, 64)
+	return err != nil || bits&^(3<<31) != 0
+}
+
 // The output of a job under --mask is never dropped silently, and a broken pipe reaches the job.
 func TestMaskedOutput_Slow(t *testing.T) {
 	t.Parallel()
@@ -371,8 +379,8 @@ func TestMaskedOutput_Slow(t *testing.T) {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(newHost(t)) })
 	}
 	sub("ignored signals", func(h host) {
-		if h.run(h.file("log"), run+"grep SigIgn /proc/self/status").exitCode(); h.read("log") !=
-			"SigIgn:\t0000000000000000\n" {
+		if h.run(h.file("log"), run+"grep SigIgn /proc/self/status").exitCode(); ignoresSignals(
+			strings.TrimPrefix(h.read("log"), "SigIgn:")) {
 			h.Errorf("the job has %s", h.read("log"))
 		}
 	})
