@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -471,9 +472,14 @@ observe: {listen: '127.0.0.1:%d', traces: {endpoint: '127.0.0.1:1', ca_file: ca.
 	expect(unix.SIGTERM, `level=INFO msg="stopped by signal"`) // the level is still the reloaded one
 }
 
+var fullDisks = flag.Bool("full-disks", false, "run the test that fills three small file systems")
+
 // The cluster's own data fills three small file systems. An administrator logs in after a restart
 // and destroys secrets, and then the nodes accept writes again.
-func TestAdministratorFreesFullDisks_Slow(t *testing.T) {
+func TestAdministratorFreesFullDisks(t *testing.T) {
+	if !*fullDisks {
+		t.Skip("takes minutes: run make e2e SUITE=full-disks")
+	}
 	t.Parallel()
 	testenv.Programs(t, "mount")
 	h := newHost(t)
@@ -481,7 +487,7 @@ func TestAdministratorFreesFullDisks_Slow(t *testing.T) {
 		hizod dev --hsm software --dir c --exec true
 		for data in c/nodes/*/data; do
 			rm -f $data/reserve; mv $data saved; mkdir $data
-			mount -t tmpfs -o size=40m tmpfs $data; cp -a saved/. $data; rm -r saved
+			mount -t tmpfs -o size=56m tmpfs $data; cp -a saved/. $data; rm -r saved
 		done
 		hizod dev --dir c --exec 'echo >first; read x'
 		rm c/admin.token

@@ -36,10 +36,10 @@ import (
 const DiskCheckInterval = 250 * time.Millisecond
 
 // DefaultReserve is a server's default for Config.DiskReserve. On a small file system the reserve
-// is reduced, but not below minReserve.
+// is reduced, but not below minReserve, which leaves room to flush the state and then delete data.
 const (
 	DefaultReserve = 256 << 20
-	minReserve     = 16 << 20
+	minReserve     = 32 << 20
 )
 
 // ErrDiskFull means that the leader's disk is nearly full. Nothing was proposed.
@@ -134,10 +134,7 @@ func (d *Disk) Measure() DiskStatus {
 		mark += d.reserve / 8 // require extra space to leave the Low status, so that the status does not flap
 	}
 	now.Low = now.Free < mark
-	// The disk counts as full when less than a quarter of the reserve is free. For a small reserve
-	// the threshold is higher, because the log store needs room to move entries from its journal
-	// file into its database.
-	full := max(d.reserve/4, min(minReserve/4+logstore.JournalBytes, d.reserve*3/8))
+	full := d.fullMark()
 	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
 	switch {
 	case !now.Low && d.ballastSize == 0:
@@ -158,6 +155,13 @@ func (d *Disk) Measure() DiskStatus {
 	}
 	d.status.Store(&now)
 	return now
+}
+
+// fullMark returns the free space below which the disk counts as full: a quarter of the reserve. For
+// a small reserve it is more, because the log store needs room to move entries from its journal
+// file into its database.
+func (d *Disk) fullMark() uint64 {
+	return max(d.reserve/4, min(4<<20+logstore.JournalBytes, d.reserve*3/8))
 }
 
 // removeBallast deletes the placeholder file, and returns the number of bytes that this has freed.
@@ -192,12 +196,12 @@ func (d *Disk) makeRoom(size uint64) error {
 }
 
 // admitCompaction returns an error unless a compaction of the state may write `size` more bytes. It
-// leaves room for the snapshot that releases the files which the compaction has replaced.
+// keeps the disk from becoming full, so that an administrator can always delete more data.
 func (d *Disk) admitCompaction(size int64) error {
 	if d.reserve == 0 {
 		return nil
 	}
-	return d.makeRoom(uint64(size) + d.reserve/8)
+	return d.makeRoom(uint64(size) + d.fullMark() + d.reserve/8)
 }
 
 // Admit returns ErrDiskFull if a leader must not propose a command for lack of disk space. It calls
