@@ -10,7 +10,7 @@ import (
 )
 
 // backupTimeout is the timeout of a backup. Status lists a backup that ran out of time as failed.
-const backupTimeout = 20 * time.Second
+const backupTimeout = time.Minute
 
 // backups creates backups in a loop. In each history event, Key is the backup's name and Value is
 // its digest.
