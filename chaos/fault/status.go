@@ -88,7 +88,8 @@ func (p *Plan) CheckRepaired(ctx context.Context, c *testbed.Cluster) error {
 		// A clock fault can leave cluster time ahead, which only Repair ends. Until then status must
 		// say so. Other items may follow from it, because no retry is ever due.
 		if len(c.Nodes) > 0 && c.Nodes[0].Control != nil {
-			if ahead, _ := timeAhead(ctx, c, c.Nodes); ahead-c.Nodes[0].Control.Clock() > time.Minute {
+			ahead, _ := timeAhead(context.WithoutCancel(ctx), c, c.Nodes)
+			if ahead-c.Nodes[0].Control.Clock() > time.Minute {
 				if slices.ContainsFunc(status.GetItems(), is(hizov1.ClusterTimeAhead)) {
 					return nil
 				}
