@@ -66,7 +66,12 @@ func (s *Env) login(ctx context.Context, nodes ...*testbed.Node) (*client.Client
 	if err != nil {
 		return nil, err
 	}
-	login, err := c.Auth().Login(ctx, &hizov1.LoginRequest{User: engineer, Password: []byte(s.C.Password)})
+	request := &hizov1.LoginRequest{User: engineer, Password: []byte(s.C.Password)}
+	login, err := c.Auth().Login(ctx, request)
+	// After ten password attempts, an account gets one every ten seconds.
+	for client.IsReason(err, hizov1.ReasonRateLimited) && sleep(ctx, 10*time.Second) {
+		login, err = c.Auth().Login(ctx, request)
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("password login: %w", err), c.Close())
 	}

@@ -14,10 +14,7 @@ import (
 )
 
 const (
-	slowKbit = 256
-	// leastCPU is the average share of a CPU below which a throttled node need not succeed. On a
-	// busy machine, other processes take most of its 5 ms.
-	leastCPU     = 0.02
+	slowKbit     = 256
 	largestValue = 512<<10 - len("f") // the size limit of a version, less the name of its one field
 )
 
@@ -31,28 +28,21 @@ func slowFaults() []Fault {
 	}
 }
 
-// slowCPU lets all nodes run for 5 ms of every 100 ms.
+// slowCPU lets all nodes run for 5 ms of every 100 ms. It pauses the workload, which would be many
+// times what they can serve.
 func slowCPU(ctx context.Context, s *Env, _ *testbed.Node) error {
-	term, began := s.term(ctx), time.Now()
-	cpuTime := func() (sum time.Duration) {
-		for _, n := range s.C.Nodes {
-			used, _ := n.CPUTime() // fails only after an exit, which is a violation of its own
-			sum += used
-		}
-		return sum
-	}
-	before := cpuTime()
+	term, resume := s.term(ctx), s.C.PauseClients()
 	stop := testbed.Throttle(s.C.Nodes, 5*time.Millisecond, s.Rand.IntN(2) == 0)
+	idle := testbed.MeasureIdle()
 	err := s.loginAndPutLargest(ctx, nil)
-	share := (cpuTime() - before).Seconds() / time.Since(began).Seconds() / float64(len(s.C.Nodes))
-	s.Log("a node got %.1f%% of a CPU", 100*share)
-	if err != nil && share < leastCPU {
+	if err != nil && idle() < 0.1 { // other processes have taken most of the 5 ms
 		s.Log("%v", err)
-		s.CountSideEffect(1, "failures on a machine that was too busy")
+		s.CountSideEffect(1, "failures on a machine without idle time")
 		err = nil
 	}
 	blame := s.impatientCalls(ctx)
 	stop()
+	resume()
 	if s.term(ctx) != term {
 		s.CountSideEffect(1, "changes of leader")
 		return err

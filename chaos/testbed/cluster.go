@@ -75,6 +75,7 @@ type Cluster struct {
 	Shares   []string // the key holders' key shares
 
 	externalClients atomic.Int32
+	clientGate      sync.RWMutex // locked by PauseClients
 
 	mu        sync.Mutex
 	destroyed map[*Node]string // nodes whose disk was destroyed, and by which fault; see member.go
@@ -174,11 +175,23 @@ func (c *Cluster) Addrs() []string {
 
 // Client returns a client with this token, or an unauthenticated client if token is empty.
 func (c *Cluster) Client(token string) (*client.Client, error) {
-	cfg := client.Config{Addrs: c.Addrs(), CA: c.CA, ConnectTimeout: 2 * time.Second}
+	cfg := client.Config{Addrs: c.Addrs(), CA: c.CA, ConnectTimeout: 2 * time.Second, Sending: c.awaitResume}
 	if token != "" {
 		cfg.Token = client.Token(token)
 	}
 	return client.New(cfg)
+}
+
+// PauseClients holds back the calls of Admin and of all clients from Client and JobClient, until
+// the result is called. Their deadlines keep running.
+func (c *Cluster) PauseClients() (resume func()) {
+	c.clientGate.Lock()
+	return c.clientGate.Unlock
+}
+
+func (c *Cluster) awaitResume(string) {
+	c.clientGate.RLock()
+	defer c.clientGate.RUnlock()
 }
 
 // Await calls the `check` function until it returns nil. If ctx is done first, Await returns the

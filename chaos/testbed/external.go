@@ -57,6 +57,6 @@ func (c *Cluster) NewExternalClient() (*client.Client, error) {
 func (c *Cluster) JobClient(host byte) (*client.Client, error) {
 	return client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, ConnectTimeout: 2 * time.Second, QueueTimeout: time.Minute,
-		Dial: DialFrom(ExternalAddr(255, host)),
+		Dial: DialFrom(ExternalAddr(255, host)), Sending: c.awaitResume,
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,4 +29,19 @@ func CPUTime(pid int) (time.Duration, error) {
 	var t unix.Timespec
 	err := unix.ClockGettime(int32(^pid<<3|2), &t)
 	return time.Duration(t.Nano()), err
+}
+
+// MeasureIdle returns a function that reports which fraction of the time since this call the
+// machine's CPUs were idle, from 0 to 1 (see /proc/uptime in proc(5)).
+func MeasureIdle() func() float64 {
+	read := func() (up, idle float64) {
+		text, _ := os.ReadFile("/proc/uptime")
+		_, _ = fmt.Sscan(string(text), &up, &idle)
+		return up, idle
+	}
+	up, idle := read()
+	return func() float64 {
+		upNow, idleNow := read()
+		return min(1, (idleNow-idle)/(upNow-up)/float64(runtime.NumCPU()))
+	}
 }
