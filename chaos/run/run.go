@@ -215,7 +215,7 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 		kinds = append(kinds, history.Rotate, history.RotatedLogin, history.Lease, history.LeaseLogin, history.LeaseEnd)
 	}
 	begun := rec.Now()
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // two backups may have to finish
 	defer cancel()
 	return testbed.Await(ctx, "calls of every kind succeed again", func(context.Context) error {
 		left := slices.DeleteFunc(slices.Clone(kinds), func(kind string) bool { return rec.Succeeded(kind, begun) })

@@ -1,4 +1,4 @@
-"""Times reads and imports beside other clients, prints tables for docs/reference/benchmarks.md, and fails if a target is missed."""
+"""Times reads and imports beside other clients, for docs/reference/benchmarks.md, and fails if a target is missed."""
 
 import argparse
 import contextlib
