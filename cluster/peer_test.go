@@ -294,9 +294,16 @@ func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	if _, err := member.ForwardRecord(t.Context(), denial); !errors.Is(err, cluster.ErrSealed) {
 		t.Errorf("a sealed node speaks for alice: %v", err)
 	}
-	if result, err := member.ForwardRecord(t.Context(), failure); err != nil || result.Code != fsm.CodeOK {
-		t.Errorf("a rejected share of a sealed node: %+v, %v", result, err)
-	}
+	c.Await("a leader to take the record", func() bool { // the restart may cause another election
+		result, err := member.ForwardRecord(t.Context(), failure)
+		if _, electing := errors.AsType[*cluster.NotLeaderError](err); electing {
+			return false
+		}
+		if err != nil || result.Code != fsm.CodeOK {
+			t.Errorf("a rejected share of a sealed node: %+v, %v", result, err)
+		}
+		return true
+	})
 	quarantine(t, c, member.ID, true)
 	failure.Audits[0].Private = rnd(t)
 	if err := member.ForwardTo(t.Context(), leader.ID, failure); err == nil {

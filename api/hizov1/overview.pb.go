@@ -283,10 +283,10 @@ type GetOverviewResponse_Item struct {
 	// node.snapshot-overdue, node.old-version, node.tampered, node.certificate-expiring,
 	// node.web-disabled, node.web-certificate-invalid, node.web-certificate-expiring,
 	// rotation.failing, rotation.dry-run-failed, rotation.paused, rotation.overdue,
-	// rotation.blocked, lease.irrevocable, pipeline.variable-expiring, key.shares-unconfirmed,
-	// key.rotation-stuck, backup.not-configured, backup.failing, backup.overdue, sink.failing,
-	// sink.lagging, sink.change-pending, checkpoint.stalled, issuer.unreachable,
-	// access.one-engineer, access.break-glass, denials.burst.
+	// rotation.blocked, lease.irrevocable, pipeline.variable-expiring, pipeline.not-ready,
+	// key.shares-unconfirmed, key.rotation-stuck, backup.not-configured, backup.failing,
+	// backup.overdue, sink.failing, sink.lagging, sink.change-pending, checkpoint.stalled,
+	// issuer.unreachable, access.one-engineer, access.break-glass, denials.burst.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The affected node or object. It is empty if the condition concerns the whole cluster.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
