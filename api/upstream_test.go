@@ -250,7 +250,10 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 	must(0, b.policy(`forbid(principal, action, resource == Hizo::Upstream::"%s");`))
 	b.rejected(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
 	b.equal(who(""), "[]")
-	b.equal(check(), "denied runs 1 rejections 1 consumers 1")
+	// The leader reviews the access of consumers in the background.
+	await(b.t, "the consumer no longer counts", func() bool {
+		return check() == "denied runs 1 rejections 1 consumers 0"
+	})
 	b.mustSet("questions", "DB=hizo-connect://ml/mistyped")
 	b.equal(check(), "denied runs 1 rejections 1 consumers 0")
 }

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -24,11 +25,21 @@ func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
 
 // Integration skips the test unless integration tests are enabled. The `needs` argument names the
 // external programs that the test requires, such as "redis-server".
+//
+// If HIZO_TEST_SKIPPED names a directory, Integration creates an empty file there with the name of
+// the top-level test that it skips. CI runs these tests afterwards, without repeating the others.
 func Integration(t testing.TB, needs string) {
 	t.Helper()
-	if !IsIntegration() {
-		t.Skipf("needs %s: run make test-integration", needs)
+	if IsIntegration() {
+		return
 	}
+	if dir := os.Getenv("HIZO_TEST_SKIPPED"); dir != "" {
+		test, _, _ := strings.Cut(t.Name(), "/")
+		if err := os.WriteFile(filepath.Join(dir, test), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Skipf("needs %s: run make test-integration", needs)
 }
 
 // Size picks the size of an exhaustive test or a load test. It returns the full size if integration
