@@ -31,7 +31,8 @@ type Node struct {
 	logGate sync.Mutex // locked while the log pipe must not be read; see BlockLog
 
 	mu      sync.Mutex
-	logPipe string // path at which the pipe of the process's output can be opened
+	logPipe string            // path at which the pipe of the process's output can be opened
+	token   map[string][]byte // the last complete content of SoftHSM's token file, by its path
 	starts  int
 	cmd     *exec.Cmd
 	done    chan struct{}
@@ -93,6 +94,9 @@ func (n *Node) Start(extra ...string) error {
 	if n.running() {
 		return nil
 	}
+	if err := n.repairToken(); err != nil {
+		return err
+	}
 	log, copied, err := n.pipeLog()
 	if err != nil {
 		return err
@@ -128,6 +132,24 @@ func (n *Node) Start(extra ...string) error {
 		n.mu.Unlock()
 		close(done)
 	}()
+	return nil
+}
+
+// repairToken restores SoftHSM's token file if a killed process has left it incomplete. SoftHSM
+// 2.6.1 truncates and rewrites that file at every login, whereas a real HSM survives a crash of its
+// client. The caller must hold n.mu.
+func (n *Node) repairToken() error {
+	paths, _ := filepath.Glob(n.Path("hsm", "tokens", "*", "token.object")) // the pattern is valid
+	for _, path := range paths {
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		if len(content) < len(n.token[path]) {
+			return os.WriteFile(path, n.token[path], 0o600)
+		}
+		n.token = map[string][]byte{path: content}
+	}
 	return nil
 }
 

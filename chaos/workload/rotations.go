@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -154,9 +155,13 @@ func (w *Workload) CheckRotations(ctx context.Context, events []history.Event) (
 		return []string{err.Error()}
 	}
 	defer c.Close()
-	if !w.awaitIdle(ctx, c, 60*time.Second) {
+	limit := time.Minute
+	if slices.ContainsFunc(events, func(e history.Event) bool { return e.Reason == hizov1.ReasonDiskFull }) {
+		limit += 5 * time.Minute // rotations wait that long after full disks, so that jobs can catch up
+	}
+	if !w.awaitIdle(ctx, c, limit) {
 		r, err := c.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: Vault, Path: rotated})
-		bad("a minute after the last fault it is at %q (%s, %v)", r.GetStage(), r.GetFailure(), err)
+		bad("%v after the last fault it is at %q (%s, %v)", limit, r.GetStage(), r.GetFailure(), err)
 		return violations
 	}
 	list, err := c.Rotations().History(ctx, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
