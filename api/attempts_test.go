@@ -25,6 +25,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/ratelimit"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -272,6 +273,40 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			}
 		}
 	}
+}
+
+// fullDisks is a node that commits nothing while full is set.
+type fullDisks struct {
+	api.Node
+	full *atomic.Bool
+}
+
+func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if n.full.Load() {
+		return fsm.Result{}, cluster.ErrDiskFull
+	}
+	return n.Node.Propose(ctx, cmd)
+}
+
+// A holder of values keeps them during an outage. So a denial must not look like one when its
+// audit record cannot be written. It is counted instead.
+func TestRejectionsDoNotLookLikeOutages(t *testing.T) {
+	t.Parallel()
+	var full atomic.Bool
+	opts := alone(api.Limits{Rates: ratelimit.Config{Denials: limit.Rate{Every: time.Hour, Burst: 1}}})
+	opts.Wrap = func(_ string, n api.Node) api.Node { return fullDisks{n, &full} }
+	c := apitest.Start(t, opts)
+	c.Vault("ml")
+	train := c.Workload("train", "")
+	full.Store(true)
+	for _, obstacle := range []string{"full disks", "rate limit"} {
+		_, err := train.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
+		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+			t.Errorf("%s: %v", obstacle, err)
+		}
+	}
+	full.Store(false)
+	c.Await("the counts", func() bool { return counted(t, c, train.Principal, "reveal", fsm.Denied) == 2 })
 }
 
 // between is a node that calls hook once, after an audit record has committed and before the

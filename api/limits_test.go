@@ -241,11 +241,14 @@ func TestRatesAndStreams(t *testing.T) {
 			_, err := conn.Reveal(bearer(ctx, bob.Token), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 			reasons[reasonOf(err)]++
 		}
-		if reasons[hizov1.ReasonPermissionDenied] != 3 || reasons[hizov1.ReasonRateLimited] != 7 {
+		if reasons[hizov1.ReasonPermissionDenied] != 10 {
 			t.Errorf("%v", reasons)
 		}
 		// The flood is audited as one aggregated record.
 		c.Await("the count", func() bool { return counted(t, c, "user/bob", "reveal", fsm.Denied) == 10 })
+		if n := deniedOneByOne(t, c, "user/bob"); n != 3 {
+			t.Errorf("%d denials have their own records", n)
+		}
 	})
 
 	t.Run("open tails", func(t *testing.T) {
@@ -370,6 +373,21 @@ func counted(t *testing.T, c *apitest.Cluster, principal, action string, decisio
 		}
 	}
 	return total
+}
+
+// deniedOneByOne returns how many denials of a principal have their own audit record.
+func deniedOneByOne(t *testing.T, c *apitest.Cluster, principal string) (n int) {
+	t.Helper()
+	store := c.Leader().Store()
+	for rec, err := range store.AuditRecords(0, store.AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if rec.Principal == principal && rec.Decision == fsm.Denied && !strings.Contains(rec.Detail, "rate limit") {
+			n++
+		}
+	}
+	return n
 }
 
 func reasonOf(err error) string {

@@ -208,13 +208,17 @@ func TestUnprivilegedPrincipalCannotFillTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 2 * burst {
-		for _, err := range []error{whoami(bob.Token), reveal(bob.Token)} {
-			if i >= burst && reasonOf(err) != hizov1.ReasonRateLimited {
-				t.Errorf("round %d without a role: %v", i, err)
-			}
+		if err := whoami(bob.Token); i >= burst && reasonOf(err) != hizov1.ReasonRateLimited {
+			t.Errorf("round %d without a role: %v", i, err)
+		}
+		if err := reveal(bob.Token); reasonOf(err) != hizov1.ReasonPermissionDenied {
+			t.Errorf("round %d without a role: %v", i, err)
 		}
 		if err := errors.Join(whoami(operator.Token), whoami(train.Token)); err != nil {
 			t.Errorf("round %d with a role or a permission: %v", i, err)
 		}
+	}
+	if n := deniedOneByOne(t, c, "user/bob"); n >= burst {
+		t.Errorf("%d denials have their own records", n)
 	}
 }

@@ -477,14 +477,9 @@ func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	for i := range a.Subjects {
 		g.metrics.countDenial(a.Subjects[i].Action)
 	}
-	if err := g.limitDenials(a, fsm.Denied); err != nil {
-		return err
-	}
-	audits, err := g.buildDenials(c, a, verdicts, why)
-	if err != nil {
-		return err
-	}
-	if err := g.record(ctx, c, a, audits); err != nil {
+	if err := g.recordRejection(ctx, c, a, fsm.Denied, func() ([]fsm.Audit, error) {
+		return g.buildDenials(c, a, verdicts, why)
+	}); err != nil {
 		return err // the audit failed, so the client must not learn of the denial
 	}
 	return why.denied(a)
@@ -504,22 +499,18 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	if errors.Is(why, ErrSuperseded) {
 		return why
 	}
-	if err := g.limitDenials(a, fsm.Failed); err != nil {
-		return err
-	}
-	audits, err := g.buildAudits(c, a, verdicts)
-	if err != nil {
-		return err
-	}
-	for i := range audits {
-		// Audit only the error's reason code, which comes from a fixed set. If the request is
-		// invalid, also drop the record's detail text, because it may quote user input.
-		if reason == hizov1.ReasonInvalid {
-			audits[i].Detail = a.withPipeline("")
+	if err := g.recordRejection(ctx, c, a, fsm.Failed, func() ([]fsm.Audit, error) {
+		audits, err := g.buildAudits(c, a, verdicts)
+		for i := range audits {
+			// Audit only the error's reason code, which comes from a fixed set. If the request is
+			// invalid, also drop the record's detail text, because it may quote user input.
+			if reason == hizov1.ReasonInvalid {
+				audits[i].Detail = a.withPipeline("")
+			}
+			audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not applied: "+reason)
 		}
-		audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not applied: "+reason)
-	}
-	if err := g.record(ctx, c, a, audits); err != nil {
+		return audits, err
+	}); err != nil {
 		return err
 	}
 	return why

@@ -190,14 +190,28 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// limitDenials rate-limits the audit records of a caller's rejected calls. It returns nil if this
-// call may get its own records. Otherwise it only counts the call, and returns a rate limit error.
-func (g *Gate) limitDenials(a *Attempt, decision fsm.Decision) error {
-	err := a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects))
-	if err != nil {
+// recordRejection commits the audit records of a denied or failed call. If the caller has exceeded
+// its rate of such records, or the disks are full, it only counts the call, and succeeds too. The
+// client must learn the real error: to an agent, any other would mean that it can keep its values.
+func (g *Gate) recordRejection(
+	ctx context.Context, c *Call, a *Attempt, decision fsm.Decision, build func() ([]fsm.Audit, error),
+) error {
+	if a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects)) != nil {
 		g.throttle.countRateLimited(a, decision)
+		return nil
 	}
-	return err
+	audits, err := build()
+	if err != nil {
+		return err
+	}
+	if err := g.record(ctx, c, a, audits); !errors.Is(err, cluster.ErrDiskFull) {
+		return err
+	}
+	g.throttle.count(countKey{
+		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision,
+		detail: "rejected while the disks were full",
+	}, a.origin.addr, subjectNames(a.Subjects)...)
+	return nil
 }
 
 // drain returns the pending counts, including those of the rate limiter, and resets them.

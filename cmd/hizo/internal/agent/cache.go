@@ -108,7 +108,10 @@ func cacheKey(path string) ([]byte, error) {
 		key := make([]byte, keySize)
 		rand.Read(key) // rand.Read never returns an error
 		_, err = f.WriteString(hex.EncodeToString(key) + "\n")
-		return key, errors.Join(err, f.Sync(), f.Close())
+		if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+			_ = os.Remove(path) // an incomplete key would stop the next start too
+		}
+		return key, err
 	}
 	if !errors.Is(err, fs.ErrExist) {
 		return nil, err
@@ -161,7 +164,10 @@ func (c *cache) store(set *values.Set) error {
 	if err != nil {
 		return err
 	}
-	return atomicfile.Write(c.File, append([]byte(cacheMagic), cipher.Seal(plain, c.aad())...))
+	if err := atomicfile.Write(c.File, append([]byte(cacheMagic), cipher.Seal(plain, c.aad())...)); err != nil {
+		return errors.Join(err, c.drop()) // the old file may hold values that the job has lost
+	}
+	return nil
 }
 
 // load returns the cached values and the time until which they may be used.

@@ -33,6 +33,12 @@ type job struct {
 // Update implements supervise.Job. It is a no-op, because the agent writes the files itself.
 func (j *job) Update(*values.Set) error { return nil }
 
+// Check implements supervise.Job.
+func (j *job) Check(set *values.Set) error {
+	_, err := j.Command(set)
+	return err
+}
+
 // Live implements supervise.Job. It returns false, because the command gets its values in
 // environment variables, which cannot change while it runs.
 func (j *job) Live(string) bool { return false }

@@ -35,6 +35,8 @@ import (
 type Job interface {
 	// Command updates the secret files and returns the command to run with the given values.
 	Command(*values.Set) (child.Command, error)
+	// Check returns an error if Command would fail with the given values. It changes no secret file.
+	Check(*values.Set) error
 	// Update replaces the files whose values have changed. If the Set has Denied, it removes them.
 	Update(*values.Set) error
 	// Live reports whether a variable's value is delivered in a file, and so can change while the
@@ -68,6 +70,7 @@ type supervision struct {
 
 	unwritten *values.Set // newest values, if the files could not be updated to them
 	retry     values.Backoff
+	postponed string // why the restart is postponed; empty if it is not
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
@@ -216,6 +219,14 @@ func (s *supervision) applyPending(ctx context.Context) {
 	digests := set.Digests()
 	names := strings.Join(digests.Changed(s.applied), ", ")
 	if s.OnChange.Kind == Restart {
+		if err := s.Job.Check(set); err != nil { // keep the running command, rather than have none
+			if s.splay = time.After(time.Second); s.postponed != err.Error() {
+				s.Note("hizo: changed: %s: the command cannot be restarted yet (%v): retrying", names, err)
+			}
+			s.postponed = err.Error()
+			return
+		}
+		s.postponed = ""
 		s.Note("hizo: changed: %s: the command is restarted", names)
 		s.restart()
 		return

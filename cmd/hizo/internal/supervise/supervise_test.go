@@ -81,6 +81,11 @@ func (j *job) Update(set *values.Set) error {
 	return os.WriteFile(filepath.Join(j.dir, "FILE"), v.Bytes.Reveal(), 0o600)
 }
 
+func (j *job) Check(*values.Set) error {
+	_, err := os.Stat(j.dir)
+	return err
+}
+
 func (j *job) Command(set *values.Set) (child.Command, error) {
 	if err := j.Update(set); err != nil {
 		return child.Command{}, err
@@ -377,4 +382,22 @@ func TestFailedWriteIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	x.uses("db@1 file@1", "db@2 file@2")
+}
+
+// The running command is not stopped while the next one could not be started.
+func TestRestartWaitsUntilItCanSucceed(t *testing.T) {
+	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
+	x.line("run one uno")
+	if err := os.Rename(x.dir, x.dir+".away"); err != nil {
+		t.Fatal(err)
+	}
+	x.news <- set(2, "two", "due")
+	for x.noted("cannot be restarted yet") == 0 {
+		time.Sleep(2 * time.Millisecond)
+	}
+	if err := os.Rename(x.dir+".away", x.dir); err != nil {
+		t.Fatal(err)
+	}
+	x.line("term one uno")
+	x.line("run two due")
 }

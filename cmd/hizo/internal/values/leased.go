@@ -138,8 +138,7 @@ func (l *Leases) dropDenied(ctx context.Context) {
 			_, err := l.service.Renew(ctx, &hizov1.RenewLeaseRequest{Id: set.Leases()[0].GetId()})
 			return err
 		})
-		// A lease at its maximum lifetime can't be renewed, but it is valid until it expires.
-		if client.IsDenial(err) && !client.IsReason(err, hizov1.ReasonExpired) {
+		if client.IsDenial(err) {
 			l.Drop(role, set)
 			delete(held, role)
 		}

@@ -120,14 +120,39 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	return cmd, nil
 }
 
-func (j *runJob) add(cmd *child.Command, v values.Value) error {
+// Check implements supervise.Job. It tries out the space for the files with a file of their size.
+func (j *runJob) Check(set *values.Set) error {
+	const scratch = "space-check" // no variable has this name
+	size := 0
+	for _, v := range set.Values {
+		switch j.deliveryOf(v.Name) {
+		case asFile:
+			size += v.Bytes.Len() + os.Getpagesize()
+		case asVariable:
+			if err := addVariable(&child.Command{}, v.Name, v.Bytes.Reveal()); err != nil {
+				return err
+			}
+		case asDescriptor:
+		}
+	}
+	if size == 0 {
+		return nil
+	}
+	return errors.Join(j.dir.Write(scratch, make([]byte, size), j.mode), j.dir.Remove(scratch))
+}
+
+func (j *runJob) deliveryOf(name string) delivery {
 	as := asVariable
 	for _, given := range j.vars {
-		if given.name == v.Name {
+		if given.name == name {
 			as = given.as
 		}
 	}
-	switch as {
+	return as
+}
+
+func (j *runJob) add(cmd *child.Command, v values.Value) error {
+	switch j.deliveryOf(v.Name) {
 	case asFile:
 		return addVariable(cmd, v.Name, []byte(j.dir.Path(v.Name)))
 	case asDescriptor:
