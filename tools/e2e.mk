@@ -86,6 +86,10 @@ e2e-tokens: build token-suite ## Test all PKCS#11 modules that Debian packages (
 e2e-vault-clients: build ## Run stock Vault clients against three nodes, and kill the leader; ARGS=hvac
 	GO='$(GO)' tools/clients/run.sh $(ARGS)
 
+e2e-dotenv: ## Compare .env files with python-dotenv, Docker Compose and bash, and try other tools' encrypted files; ARGS=-update
+	@tools/install-deps.sh --require python3 python3-pip npm git git-crypt gnupg openssl
+	GO='$(GO)' tools/dotenv.sh $(ARGS)
+
 e2e-python: build $(TOOLS)/versitygw ## Lint and test the Python package with the newest libraries
 	api/python/test.sh -e lint,newest
 

@@ -123,22 +123,26 @@ class Client:
     def load_env(self, path: FilePath = ".env") -> dict[str, Secret]:
         """Sets the variables of a UTF-8 dotenv file in os.environ, all or none, and returns them.
 
-        References and encrypted variables are replaced by their values, as in
-        `hizo run --env-file`. Existing variables of the same name are replaced.
+        References, encrypted variables and ${NAME} are replaced by their values, as in
+        `hizo run --env-file`. Existing variables of the same name are replaced. A UserWarning names
+        the lines on which python-dotenv, Docker Compose and bash differ.
 
         Raises:
             OSError: The file cannot be read.
-            Invalid: The file is malformed, sets a name twice, sets a reserved name such as PATH, or
-                refers to a lease or an upstream; a value contains a NUL byte; or the file has
-                encrypted variables and the client uses an agent.
+            Invalid: The file is malformed, holds ciphertext or references of another tool, sets a
+                reserved name such as PATH, or refers to a lease or an upstream; a value contains a
+                NUL byte; or the file has encrypted variables and the client uses an agent.
             NotFound: A referenced secret, version or field does not exist.
             Denied, Unavailable: See Client.
         """
         with _fork.importing:
             from . import _dotenv
-        return self._set_env(_dotenv.read(path))
+        return _export(_dotenv.load(path, self._resolve))
 
     def _set_env(self, texts: Mapping[str, str]) -> dict[str, Secret]:
+        return _export(self._resolve(texts))
+
+    def _resolve(self, texts: Mapping[str, str]) -> dict[str, Secret]:
         with _fork.importing:
             from . import _composition
         wanted = {found: parse_field(found) for text in texts.values() for found in _composition.references(text)}
@@ -146,7 +150,7 @@ class Client:
         variables = {name: _composition.fill(name, text, values.__getitem__) for name, text in texts.items()}
         if encrypted := {name: text for name, text in texts.items() if text.startswith("hizo:v1:")}:
             variables |= self._transport().decrypt(encrypted)
-        return _export(variables)
+        return variables
 
     def follow(self, reference: str) -> Follower:
         """Fetches a secret and keeps it current, in two background threads per secret.

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import sys
+import warnings
 
 import pytest
 
@@ -11,12 +12,13 @@ import hizo
 from harness import BIN, PACKAGE, run
 from hizo.testing import Fake
 
+INTERNAL = PACKAGE.parents[1] / "cmd/hizo/internal"
 AWKWARD = "p@ss w'o\"r\\d:/?#%\tä"
 FILE = r"""
 # a comment
 PLAIN = two words   # a comment
 export EMPTY=
-COMMENT=#nothing
+COMMENT= #nothing
 export=a#b
 SINGLE='$a \n
 b' # a comment
@@ -27,6 +29,7 @@ URL=postgres://app:{@@}@{@@}/db?x={@@}
 JSON={"a": "x{@@}", "b": {@@}}
 LIBPQ=host=db password={@@} user='{@@}' dbname=x{@@}
 NAMED=a {@@} {@@|raw} {@@|url} {@@|json} {@@|libpq} {@@|pgpass} {@@|shell}
+EXPANDED="${PLAIN} ${REFERENCE} ${UNSET:-default} ${URL}"
 """
 
 
@@ -35,6 +38,7 @@ def under_hizo_run(login, *flags):
     return json.loads(run(BIN / "hizo", "run", *flags, "--", sys.executable, "-c", dump, env=login))
 
 
+@pytest.mark.filterwarnings("ignore:.*bash")
 @pytest.mark.parametrize("through_agent", [True, False])
 def test_same_values_as_hizo_run(cluster, secret, use, tmp_path, through_agent):
     cluster.put(secret, password=AWKWARD)
@@ -47,7 +51,7 @@ def test_same_values_as_hizo_run(cluster, secret, use, tmp_path, through_agent):
     assert hizo.variables()["password"].version == 2
     assert "password" not in os.environ
     variables = hizo.env() | hizo.load_env(file)
-    assert len(variables) == 14
+    assert len(variables) == 15
     assert {name: os.environ[name] for name in variables} == {name: expected[name] for name in variables}
     assert os.environ["REFERENCE"] == AWKWARD
 
@@ -75,12 +79,18 @@ def test_encrypted_variables(cluster, use, tmp_path):
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("hunter2", "line 2"),
+        ("hunter2 x", "line 2"),
         ("A='hunter2", "line 2"),
         ("A='a' hunter2", "line 2"),
         ("A=hunter2\xff", "UTF-8"),
         ("A=hunter2\0", "NUL"),
-        ("FIRST=hunter2", "second time"),
+        ("A=${UNSET:?hunter2}", "requires the variable UNSET"),
+        ("A=${INHERITED}", "expands a reference"),
+        ("A={hizo://ml/db#password}${INHERITED}", "expands a reference"),
+        ("A={hizo://ml/db#password}${HALF}//ml/db#password}", "expands a reference"),
+        ("A=hizo://ml/db#password\nB=${A}\nA=1", "replaced later"),
+        ("A=hizo://ml/db#password\nB={hizo://ml/db#password}${A}", "also expands"),
+        ("A=op://hunter2/db/password", "op inject"),
         ("A=hunter2 hizo://ml/db#password", "unresolved"),
         ("A=${hizo://ml/db#password}", "unresolved"),
         ("A={hizo://ml/db#password|hunter2}", "quoting"),
@@ -89,12 +99,36 @@ def test_encrypted_variables(cluster, use, tmp_path):
         ("A=hizo://ml/db#other", "no field"),
     ],
 )
-def test_a_mistake_sets_nothing_and_shows_no_value(tmp_path, line, says):
+def test_a_mistake_sets_nothing_and_shows_no_value(tmp_path, monkeypatch, line, says):
+    monkeypatch.setenv("INHERITED", "{hizo://ml/db#password}")
+    monkeypatch.setenv("HALF", "{hizo:")
     (tmp_path / ".env").write_text(f"FIRST=1\n{line}\n", encoding="latin-1")
     with Fake({"ml/db": {"password": "hunter2"}}), pytest.raises(hizo.Error, match=says) as caught:
         hizo.load_env(tmp_path / ".env")
     assert "hunter2" not in str(caught.value)
     assert "FIRST" not in os.environ
+
+
+def test_files_mean_what_they_mean_elsewhere(tmp_path, monkeypatch):
+    """The verdicts are those of python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 (make e2e SUITE=dotenv)."""
+    for line in (INTERNAL / "dotenv/testdata/verdicts.jsonl").read_bytes().splitlines():
+        verdict = json.loads(line)
+        (tmp_path / ".env").write_bytes(verdict["file"].encode())
+        monkeypatch.setattr(os, "environ", {"OUTER": "outer", "BLANK": "", "B": "inherited"})
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            try:
+                values = {name: value.reveal() for name, value in hizo.Client().load_env(tmp_path / ".env").items()}
+            except hizo.Invalid:
+                values = None
+        assert verdict["values"] in (None, values), verdict
+        assert verdict.get("agree") or caught or values is None, verdict
+
+
+@pytest.mark.parametrize("file", ["sops.env", "dotenvx.env", "age.bin", "gpg.bin", "gpg.asc", "git-crypt.env", "ansible.yaml"])
+def test_encrypted_files_of_other_tools_are_rejected(file):
+    with pytest.raises(hizo.Invalid, match="hizo secret import"):
+        hizo.load_env(INTERNAL / "secretfile/testdata/encrypted" / file)
 
 
 def test_reserved_names_are_those_of_hizo_run(tmp_path):

@@ -174,8 +174,8 @@ func (c *ConnectConfig) earlierPass() string {
 		return ""
 	}
 	text, _ := io.ReadAll(f)
-	variables, _ := dotenv.Parse(string(text))
-	for _, v := range variables {
+	file, _ := dotenv.Parse(string(text), nil, nil)
+	for _, v := range file.Variables {
 		if v.Name == strings.ToUpper(name.ConnectPass) {
 			return v.Value
 		}
@@ -192,8 +192,11 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 	}
 	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
 		for _, field := range slices.Sorted(maps.Keys(at)) {
-			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field),
-				strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
+			line, _, err := dotenv.Format(strings.ToUpper(field), at[field])
+			if err == nil {
+				_, err = f.WriteString(line)
+			}
+			if err != nil {
 				return err
 			}
 		}

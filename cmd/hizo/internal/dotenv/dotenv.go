@@ -1,20 +1,26 @@
-// Package dotenv reads environment files.
+// Package dotenv reads and writes environment files.
 //
 //	# a comment
 //	PLAIN=value               # spaces around the value are removed; " #" begins a comment
 //	export ALSO=value
-//	SINGLE='no escapes: $and \n stay; may span
+//	SINGLE='nothing is expanded; may span
 //	several lines'
-//	DOUBLE="escapes \n \r \t \" \\ \$ work; may span
-//	several lines"
-//	REFERENCE=hizo://vault/path#field
+//	DOUBLE="${PLAIN} and ${OTHER:-default} are expanded, as without quotes; \n \" \\ \$ are escapes"
 //
-// Variables are not expanded: '$' is a literal character. Each name may occur only once.
+// The format has no standard. Where python-dotenv, Docker Compose and bash agree on a file's values,
+// this package returns those values. Where they differ, it returns a warning, and normally the value
+// on which two of them agree. A differential test checks both rules, also for the Python package's
+// copy of this reader (api/python/src/hizo/_dotenv.py).
+//
+// Errors and warnings name lines and variables, but never quote a value.
 package dotenv
 
 import (
 	"fmt"
+	"runtime"
+	"slices"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -22,16 +28,31 @@ import (
 const (
 	MaxFile      = 1 << 20 // maximum file size, in bytes
 	MaxVariables = 4096
+	maxExpanded  = 4 << 20 // maximum size of all values after expansion, in bytes
+	maxNesting   = 8       // maximum depth of ${A:-${B:-…}}
 )
 
-// Variable is a variable defined in an environment file.
+// Variable is one assignment in an environment file.
 type Variable struct {
+	// Name consists of ASCII letters, digits, '_', '-' and '.'. It need not be a ValidName.
 	Name, Value string
 	Line        int
+	// Literal is Value with a NUL byte in place of each nonempty text that came from another
+	// variable. It thus holds only what the file's author wrote in this assignment.
+	Literal string
+	// Err is set if the value requires a variable that is missing, as in ${NAME:?}.
+	Err error
 }
 
-// Error is a syntax error with its line number. It never quotes the file, which may contain
-// secrets.
+// File is a parsed environment file.
+type File struct {
+	// Variables lists all assignments in the order of the file. The last one of a name counts.
+	Variables []Variable
+	Warnings  []string
+	Inherited []string // names that were expanded from the environment
+}
+
+// Error is a mistake in a file, with its line number.
 type Error struct {
 	Line   int
 	Reason string
@@ -40,56 +61,128 @@ type Error struct {
 func (e *Error) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
 
 // ValidName reports whether s is a valid variable name in all shells.
-func ValidName(s string) bool {
+func ValidName(s string) bool { return s != "" && nameAtStart(s) == s }
+
+// nameAtStart returns the longest prefix of s that is a ValidName, or "".
+func nameAtStart(s string) string {
 	for i, c := range []byte(s) {
-		switch {
-		case 'A' <= c && c <= 'Z', 'a' <= c && c <= 'z', c == '_':
-		case '0' <= c && c <= '9' && i > 0:
-		default:
-			return false
+		if !('A' <= c && c <= 'Z' || 'a' <= c && c <= 'z' || c == '_' || '0' <= c && c <= '9' && i > 0) {
+			return s[:i]
 		}
 	}
-	return s != ""
+	return s
 }
 
-// Parse parses the text of an environment file.
-func Parse(text string) ([]Variable, error) {
-	p := &parser{text: strings.TrimPrefix(text, "\ufeff"), line: 1}
+// Environ converts NAME=VALUE entries to the environment that Parse takes.
+func Environ(entries []string) map[string]string {
+	env := map[string]string{}
+	for _, entry := range entries {
+		name, value, _ := strings.Cut(entry, "=")
+		if env[name] = value; runtime.GOOS == "windows" {
+			env[strings.ToUpper(name)] = value // files spell Path as ${PATH}
+		}
+	}
+	return env
+}
+
+// Parse parses the text of an environment file. ${NAME} expands to the variable of an earlier line,
+// or else to env[NAME].
+//
+// Parse calls resolve for each assignment. The result is the value that later lines expand, and an
+// error ends the parsing. If resolve is nil, Parse uses the variable's Value and Err.
+func Parse(text string, env map[string]string, resolve func(Variable) (string, error)) (File, error) {
 	switch {
 	case len(text) > MaxFile:
-		return nil, &Error{Line: 1, Reason: fmt.Sprintf("the file is larger than %d bytes", MaxFile)}
+		return File{}, &Error{Line: 1, Reason: fmt.Sprintf("the file is larger than %d bytes", MaxFile)}
 	case !utf8.ValidString(text):
-		return nil, &Error{Line: 1, Reason: "the file is not UTF-8"}
+		return File{}, &Error{Line: 1, Reason: "the file is not UTF-8"}
 	case strings.ContainsRune(text, 0):
-		return nil, &Error{Line: 1, Reason: "the file has a NUL byte, which no variable can hold"}
+		return File{}, &Error{Line: 1, Reason: "the file has a NUL byte, which no variable can hold"}
+	case resolve == nil:
+		resolve = func(v Variable) (string, error) { return v.Value, v.Err }
 	}
-	p.text = strings.ReplaceAll(p.text, "\r\n", "\n")
-	var out []Variable
-	seen := map[string]int{}
-	for {
-		p.skipBlank()
-		if p.text == "" {
-			return out, nil
+	p := &parser{line: 1, env: env, set: map[string]string{}, places: map[warning][]string{}}
+	if strings.HasPrefix(text, "\ufeff") || strings.Contains(text, "\r") {
+		p.file.Warnings = []string{string(warnWindows)}
+	}
+	p.text = strings.ReplaceAll(strings.TrimPrefix(text, "\ufeff"), "\r\n", "\n")
+	for p.text != "" {
+		p.v = Variable{Line: p.line}
+		if reason := p.statement(); reason != "" {
+			return File{}, &Error{Line: p.v.Line, Reason: reason}
 		}
-		v, err := p.variable()
+		if p.v.Name == "" {
+			continue
+		}
+		if _, twice := p.set[p.v.Name]; twice {
+			p.warn(warnTwice)
+		}
+		value, err := resolve(p.v)
 		if err != nil {
-			return nil, err
+			return File{}, fmt.Errorf("line %d: %w", p.v.Line, err)
 		}
-		if line, twice := seen[v.Name]; twice {
-			return nil, &Error{
-				Line: v.Line, Reason: fmt.Sprintf("%s is set a second time (first in line %d)", v.Name, line),
-			}
-		}
-		seen[v.Name] = v.Line
-		if out = append(out, v); len(out) > MaxVariables {
-			return nil, &Error{Line: v.Line, Reason: fmt.Sprintf("more than %d variables", MaxVariables)}
+		p.set[p.v.Name] = value
+		if p.file.Variables = append(p.file.Variables, p.v); len(p.file.Variables) > MaxVariables {
+			return File{}, &Error{Line: p.v.Line, Reason: fmt.Sprintf("more than %d variables", MaxVariables)}
 		}
 	}
+	for _, w := range p.warned {
+		p.file.Warnings = append(p.file.Warnings, strings.Join(p.places[w], ", ")+": "+string(w))
+	}
+	return p.file, nil
 }
 
+// A warning says how programs differ on a line, what Hizo does, or how to remove the difference.
+type warning string
+
+const (
+	warnWindows warning = "the file has carriage returns or a byte order mark, which bash reads as text: " +
+		"save it with Unix line endings"
+	warnTwice    warning = "the name is set a second time, and the last value counts"
+	warnNoValue  warning = "the line has no '=' and is skipped"
+	warnName     warning = "bash cannot set a variable of this name"
+	warnSpace    warning = "bash or Docker Compose reads the white space here differently: write NAME='VALUE'"
+	warnUnquoted warning = "the value is read as written, but bash interprets some of its characters: put it in quotes"
+	warnEscape   warning = "python-dotenv, Docker Compose and bash differ on a backslash, quote or backtick here: " +
+		"check the value"
+	warnDollar warning = "a '$' is kept as text, but python-dotenv, Docker Compose or bash expands it: " +
+		"write ${NAME} for a variable, or use single quotes for text"
+	warnSingle warning = "${…} in single quotes is kept as text, but python-dotenv expands it"
+	warnForm   warning = "a variable is expanded, but python-dotenv, Docker Compose and bash differ on this form: " +
+		"write ${NAME}, or use single quotes for text"
+	warnUnset  warning = "the value uses a variable that is not set, which expands to nothing"
+	warnShadow warning = "the value uses a variable from an earlier line, " +
+		"but python-dotenv and Docker Compose would use the different one in the environment"
+)
+
 type parser struct {
-	text string // remaining input
-	line int
+	text     string // remaining input
+	line     int
+	env, set map[string]string // variables of the environment, and of the lines so far
+	file     File
+	warned   []warning
+	places   map[warning][]string
+
+	v              Variable // the assignment that is being read
+	value, literal []byte   // v.Value and v.Literal so far
+	expanded       int      // size of all values so far, in bytes
+}
+
+// warn records a warning for the current line. Each warning lists up to five lines.
+func (p *parser) warn(w warning) {
+	place, places := fmt.Sprintf("line %d", p.v.Line), p.places[w]
+	if p.v.Name != "" {
+		place += " (" + p.v.Name + ")"
+	}
+	switch {
+	case len(places) == 0:
+		p.warned = append(p.warned, w)
+	case len(places) > 5 || slices.Contains(places, place):
+		return
+	case len(places) == 5:
+		place = "and more"
+	}
+	p.places[w] = append(places, place)
 }
 
 // take removes and returns the next n bytes.
@@ -100,110 +193,169 @@ func (p *parser) take(n int) string {
 	return s
 }
 
-// skipBlank removes empty lines and comments.
-func (p *parser) skipBlank() {
-	for {
-		p.take(len(p.text) - len(strings.TrimLeft(p.text, " \t\n")))
-		if !strings.HasPrefix(p.text, "#") {
-			return
-		}
-		p.restOfLine()
-	}
+// takeWhile removes and returns the characters at the start of the line for which f is true.
+func (p *parser) takeWhile(f func(rune) bool) string {
+	return p.take(len(p.text) - len(strings.TrimLeftFunc(p.text, func(r rune) bool { return r != '\n' && f(r) })))
 }
 
+// restOfLine removes the rest of the line and its end, and returns the former.
 func (p *parser) restOfLine() string {
-	if n := strings.IndexByte(p.text, '\n'); n >= 0 {
-		return p.take(n)
-	}
-	return p.take(len(p.text))
+	rest := p.takeWhile(func(rune) bool { return true })
+	p.take(min(1, len(p.text)))
+	return rest
 }
 
-func (p *parser) variable() (Variable, error) {
-	v := Variable{Line: p.line}
-	reject := func(reason string) (Variable, error) { return v, &Error{Line: v.Line, Reason: reason} }
-	if rest, ok := strings.CutPrefix(p.text, "export"); ok && rest != "" && (rest[0] == ' ' || rest[0] == '\t') {
-		p.take(len(p.text) - len(strings.TrimLeft(rest, " \t")))
+// space removes and returns white space. bash knows only spaces and tabs as such.
+func (p *parser) space() string {
+	s := p.takeWhile(unicode.IsSpace)
+	if strings.Trim(s, " \t") != "" {
+		p.warn(warnSpace)
 	}
-	n := strings.IndexAny(p.text, "=\n")
-	if n < 0 || p.text[n] != '=' {
-		return reject("this is not NAME=VALUE")
-	}
-	v.Name = strings.TrimRight(p.take(n), " \t")
-	if !ValidName(v.Name) {
-		return reject("the name before '=' is not made of letters, digits and '_'")
-	}
-	p.take(1)
-	p.take(len(p.text) - len(strings.TrimLeft(p.text, " \t")))
-	if p.text == "" || p.text[0] != '\'' && p.text[0] != '"' {
-		v.Value = plain(p.restOfLine())
-		return v, nil
-	}
-	quote := p.text[0]
-	p.take(1)
-	value, ok := p.quoted(quote)
-	if !ok {
-		return reject("a quote is not closed")
-	}
-	v.Value = value
-	if rest := strings.TrimLeft(p.restOfLine(), " \t"); rest != "" && rest[0] != '#' {
-		return reject("there is text after the closing quote")
-	}
-	return v, nil
+	return s
 }
 
-// plain strips a trailing comment from an unquoted value. A '#' starts a comment only after white
-// space, because secret references also contain '#'.
-func plain(s string) string {
-	if strings.HasPrefix(s, "#") {
+// endsLine reports whether s has only white space and a comment before the end of its first line.
+func endsLine(s string) bool {
+	s = strings.TrimLeftFunc(s, func(r rune) bool { return r != '\n' && unicode.IsSpace(r) })
+	return s == "" || s[0] == '\n' || s[0] == '#'
+}
+
+// statement reads one line, or several if a quoted value spans them. It stores an assignment in p.v.
+// It returns the reason if the line is invalid.
+func (p *parser) statement() string {
+	if p.space(); endsLine(p.text) {
+		p.restOfLine()
 		return ""
 	}
-	for i := 1; i < len(s); i++ {
-		if s[i] == '#' && (s[i-1] == ' ' || s[i-1] == '\t') {
-			s = s[:i]
+	rest, exported := strings.CutPrefix(p.text, "export")
+	if exported = exported && (strings.HasPrefix(rest, " ") || strings.HasPrefix(rest, "\t")); exported {
+		p.take(len("export"))
+		p.space()
+	}
+	name := p.takeWhile(func(r rune) bool {
+		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("_-.[]", r)
+	})
+	before := p.space()
+	switch {
+	case endsLine(p.text):
+		p.warn(warnNoValue) // without the name, which may be the rest of a wrapped value
+		p.restOfLine()
+		return ""
+	case p.text[0] != '=':
+		return "this is not NAME=VALUE"
+	case name == "" || strings.ContainsFunc(name, func(r rune) bool { return r > 'z' || r == '[' || r == ']' }):
+		return "the name before '=' is not made of ASCII letters, digits, '_', '-' and '.'"
+	}
+	if p.v.Name = name; !ValidName(name) || setByBash(name) {
+		p.warn(warnName)
+	}
+	p.take(1)
+	after := p.space()
+	if before != "" || after != "" && p.text != "" && p.text[0] != '\n' {
+		p.warn(warnSpace)
+	}
+	p.value, p.literal = nil, nil
+	var reason string
+	switch {
+	case after != "" && endsLine(p.text):
+		p.restOfLine()
+	case strings.HasPrefix(p.text, "'"), strings.HasPrefix(p.text, `"`):
+		reason = p.quoted()
+	default:
+		reason = p.unquoted(exported)
+	}
+	p.v.Value, p.v.Literal = string(p.value), string(p.literal)
+	return reason
+}
+
+// setByBash reports whether bash maintains a variable itself, whatever a file assigns to it.
+func setByBash(name string) bool {
+	switch name {
+	case "_", "UID", "EUID", "PPID", "GROUPS", "RANDOM", "SRANDOM", "SECONDS", "LINENO", "SHELLOPTS", "BASHOPTS":
+		return true
+	}
+	return false
+}
+
+// unquoted reads a value up to a comment or the end of the line. A '#' starts a comment only after
+// white space.
+func (p *parser) unquoted(exported bool) string {
+	line := p.restOfLine()
+	for i, r := range line {
+		if unicode.IsSpace(r) && strings.HasPrefix(line[i+utf8.RuneLen(r):], "#") {
+			if line = line[:i]; r != ' ' {
+				p.warn(warnSpace)
+			}
 			break
 		}
 	}
-	return strings.TrimRight(s, " \t")
+	line = strings.TrimRight(line, " \t")
+	if strings.ContainsFunc(line, func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }) ||
+		strings.ContainsAny(line, "\\'\"`;&|<>()") || strings.Contains(":"+line, ":~") ||
+		exported && strings.Contains(line, "{") && (strings.Contains(line, ",") || strings.Contains(line, "..")) {
+		p.warn(warnUnquoted)
+	}
+	return p.expand(strings.TrimRightFunc(line, unicode.IsSpace), false, 0)
 }
 
-// quoted reads up to the closing quote.
-func (p *parser) quoted(quote byte) (string, bool) {
-	if quote == '\'' {
-		n := strings.IndexByte(p.text, quote)
-		if n < 0 {
-			return "", false
+// quoted reads a value in single or double quotes, and the rest of its last line. For python-dotenv
+// and Docker Compose, a backslash keeps both kinds of quote from ending the value.
+func (p *parser) quoted() (reason string) {
+	quote, end := p.text[0], 1
+	for ; end < len(p.text) && p.text[end] != quote; end++ {
+		if p.text[end] == '\\' {
+			end++
 		}
-		s := p.take(n)
-		p.take(1)
-		return s, true
 	}
-	var b strings.Builder
-	for i := 0; i < len(p.text); i++ {
-		switch c := p.text[i]; {
-		case c == quote:
-			p.take(i + 1)
-			return b.String(), true
-		case c == '\\' && i+1 < len(p.text):
-			i++
-			b.WriteString(unescape(p.text[i]))
+	switch {
+	case end < len(p.text) && endsLine(p.text[end+1:]):
+		body := p.take(end + 1)[1:end]
+		if quote == '"' {
+			reason = p.expand(body, true, 0)
+			break
+		}
+		if strings.Contains(body, `\\`) || strings.Contains(body, `\'`) {
+			p.warn(warnEscape)
+		}
+		if strings.Contains(body, "${") {
+			p.warn(warnSingle)
+		}
+		p.add(strings.ReplaceAll(body, `\'`, "'"))
+	case p.shellQuoted():
+		p.warn(warnEscape)
+	case end < len(p.text):
+		return "there is text after the closing quote"
+	default:
+		return "a quote is not closed"
+	}
+	if p.space() == "" && strings.HasPrefix(p.text, "#") {
+		p.warn(warnSpace)
+	}
+	p.restOfLine()
+	return reason
+}
+
+// shellQuoted reads a value that only a shell accepts, as programs write it for shells: texts in
+// single quotes that end with a backslash, or that are joined by \', \\ or "'".
+func (p *parser) shellQuoted() bool {
+	for s := p.text; ; {
+		switch {
+		case endsLine(s):
+			p.take(len(p.text) - len(s))
+			return true
+		case strings.HasPrefix(s, `\'`), strings.HasPrefix(s, `\\`):
+			p.add(s[1:2])
+			s = s[2:]
+		case strings.HasPrefix(s, `"'"`):
+			p.add("'")
+			s = s[3:]
 		default:
-			b.WriteByte(c)
+			text, rest, closed := strings.Cut(s[1:], "'")
+			if s[0] != '\'' || !closed {
+				return false
+			}
+			p.add(text)
+			s = rest
 		}
 	}
-	return "", false
-}
-
-// unescape returns the text for the escape "\c". An unknown escape stays as it is.
-func unescape(c byte) string {
-	switch c {
-	case 'n':
-		return "\n"
-	case 'r':
-		return "\r"
-	case 't':
-		return "\t"
-	case '"', '\\', '$', '`':
-		return string(rune(c))
-	}
-	return "\\" + string([]byte{c})
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 )
@@ -16,7 +15,7 @@ func TestParse(t *testing.T) {
 		"\n" +
 		"  export EXPORTED = x\n" +
 		"EMPTY=\n" +
-		"COMMENT=# nothing\n" +
+		"COMMENT= # nothing\n" +
 		"REF=hizo://ml/db/main#password@3 # pinned\n" +
 		"HASH=a#b\n" +
 		"SINGLE='$x \\n \"y\"'   # c\n" +
@@ -39,11 +38,14 @@ func TestParse(t *testing.T) {
 		{Name: "export", Value: "2", Line: 15},
 		{Name: "LAST", Value: "end", Line: 16},
 	}
-	got, err := dotenv.Parse(file)
+	got, err := dotenv.Parse(file, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(got, want) {
+	for i := range want {
+		want[i].Literal = want[i].Value
+	}
+	if !slices.Equal(got.Variables, want) {
 		t.Errorf("got\n%+v\nwant\n%+v", got, want)
 	}
 }
@@ -53,18 +55,18 @@ func TestParseErrorsNameTheLineAndNotTheText(t *testing.T) {
 		name, file string
 		line       int
 	}{
-		{"no equals sign", "A=1\nhunter2\n", 2},
+		{"no equals sign", "A=1\nhunter2 x\n", 2},
 		{"bad name", "\nhunter2 x=1", 2},
-		{"digit first", "2hunter2=1", 1},
 		{"open single quote", "A='hunter2\n\nB=1", 1},
 		{"open double quote", "A=1\nB=\"hunter2\\\"", 2},
 		{"text behind quote", "A='x'hunter2", 1},
-		{"twice", "A=hunter2\nB=1\nA=hunter2", 3},
+		{"deep nesting", "A=" + strings.Repeat("${X:-", 20) + "hunter2" + strings.Repeat("}", 20), 1},
+		{"exponential growth", "A=hunter2\n" + strings.Repeat("A=${A}${A}\n", 60), 20},
 		{"NUL", "A=hunter2\x00", 1},
 		{"no UTF-8", "A=hunter2\xff", 1},
 		{"too large", "A=" + strings.Repeat("hunter2", dotenv.MaxFile/7+1), 1},
 	} {
-		_, err := dotenv.Parse(c.file)
+		_, err := dotenv.Parse(c.file, nil, nil)
 		e, ok := errors.AsType[*dotenv.Error](err)
 		if !ok || e.Line != c.line {
 			t.Errorf("%s: got %v, want line %d", c.name, err, c.line)
@@ -75,37 +77,47 @@ func TestParseErrorsNameTheLineAndNotTheText(t *testing.T) {
 	}
 }
 
-// Every variable that Parse accepts is valid in an environment, and round-trips when written in
-// single quotes.
+// The values that Hizo chooses where python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 differ.
+// TestRecordedVerdicts covers the files on which the first two agree.
+func TestValuesWhereProgramsDiffer(t *testing.T) {
+	for _, c := range []struct{ file, value, warning string }{
+		{"A=pa$word", "pa$word", "line 1 (A): a '$' is kept"}, // only python-dotenv keeps the password whole
+		{"A=pa$$OUTER", "pa$$OUTER", "a '$' is kept"},
+		{"A=$OUTER/x", "outer/x", "is expanded"},
+		{"A=${BLANK:-d}${BLANK-d}", "d", "is expanded"}, // python-dotenv takes the empty value
+		{"A=${OUTER:+a}${BLANK:+b}${BLANK+c}${OUTER:?}", "acouter", "is expanded"},
+		{"A=${UNSET:-${OUTER}}", "outer", "is expanded"},
+		{"A='${OUTER}'", "${OUTER}", "single quotes"},
+		{`A="\${OUTER}"`, "${OUTER}", "backslash"},
+		{"B=1\nA=${B}", "1", "line 2 (A): the value uses a variable from an earlier line"},
+		{`A='it'\''s'`, "it's", "backslash"}, // only bash reads this
+		{`A='C:\dir\'`, `C:\dir\`, "backslash"},
+		{"A=${UNSET}", "", "not set"}, // all agree, but the result is rarely intended
+		{"A=1\nA=2", "2", "line 2 (A): the name is set a second time"},
+	} {
+		got := readInGo(c.file)
+		if got.Values == nil || got.Values["A"] != c.value || !strings.Contains(strings.Join(got.Messages, ""), c.warning) {
+			t.Errorf("%s: got %q, want %q and a warning with %q", c.file, got, c.value, c.warning)
+		}
+	}
+}
+
+// Every value that Parse returns is valid in an environment, and Format can write it.
 func FuzzParse(f *testing.F) {
-	f.Add("A=1\nexport B='x\ny' # c\nC=\"\\n\"")
+	f.Add("A=1\nexport B='x\ny' # c\nC=\"\\n${A:-$B}\"")
 	f.Add("A=hizo://v/p#f")
 	f.Add("=\n'\"")
 	f.Fuzz(func(t *testing.T, file string) {
-		vars, err := dotenv.Parse(file)
-		if err != nil {
-			return
-		}
-		var again strings.Builder
-		for _, v := range vars {
-			if !dotenv.ValidName(v.Name) || strings.ContainsRune(v.Value, 0) || !utf8.ValidString(v.Value) {
-				t.Fatalf("accepted %+v", v)
-			}
-			if strings.Contains(v.Value, "'") {
-				return
-			}
-			again.WriteString(v.Name + "='" + v.Value + "'\n")
-		}
-		back, err := dotenv.Parse(again.String())
-		if err != nil || len(back) != len(vars) {
-			t.Fatalf("written again: %v", err)
-		}
-		for i := range vars {
-			if strings.Contains(vars[i].Value, "\r\n") { // Parse normalizes line endings, so this value cannot round-trip
+		parsed, _ := dotenv.Parse(file, nil, nil)
+		for _, v := range parsed.Variables {
+			line, _, err := dotenv.Format(v.Name, v.Value)
+			if len(v.Value) > dotenv.MaxFile/8 {
 				continue
 			}
-			if back[i].Name != vars[i].Name || back[i].Value != vars[i].Value {
-				t.Errorf("%+v became %+v", vars[i], back[i])
+			// The next line must not change how this one is read.
+			back, _ := dotenv.Parse(line+"Z='#\"'\n", nil, nil)
+			if err != nil || len(back.Variables) != 2 || back.Variables[0].Value != v.Value {
+				t.Errorf("%+v became %+v: %v", v, back, err)
 			}
 		}
 	})

@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/name"
@@ -26,33 +28,101 @@ type File struct {
 }
 
 var (
-	looksDotenv = regexp.MustCompile(`^(\s*#.*\n)*\s*(export\s+)?[^\s:#"'{\[=]+\s*=`)
-	looksJSON   = regexp.MustCompile(`^\s*[{\[]`)
-	looksCSV    = regexp.MustCompile(`^Key,Value\r?\n`)
+	// an assignment, after any number of comments, names without a value and [section] lines
+	looksDotenv = regexp.MustCompile(
+		`^(\s*(#.*|(export\s+)?\w[\w.-]*\s*|\[[\w.-]+\]\s*)\n)*\s*(export\s+)?[^\s:#"'{\[=]+\s*=`)
+	looksJSON = regexp.MustCompile(`^\s*[{\[]`)
+	looksCSV  = regexp.MustCompile(`^Key,Value\r?\n`)
 )
 
-// Parse parses a secrets file. The format is "env", "json", "yaml" or "auto". With "auto", Parse
-// detects the format, and also recognizes files exported by other tools. The result has at least
-// one secret, and each secret has at least one field.
-func Parse(text []byte, format string) (*File, error) {
-	text = bytes.TrimPrefix(text, []byte("\ufeff"))
+// Source describes a file that is to be imported.
+type Source struct {
+	// Format is "env", "json" or "yaml". With "" or "auto", the format is detected, and the exports
+	// of other tools are recognized too.
+	Format string
+	// Env holds the variables that ${NAME} in a .env file can use, besides those of the file.
+	Env map[string]string
+	// Path is the file's path or "-", and Destination is the secret as VAULT/PATH. They are optional,
+	// and appear only in the commands that errors suggest.
+	Path, Destination string
+}
+
+// The cluster's limits for one version of a secret. They are checked here so that an import stores
+// either all secrets of a file or none.
+const (
+	maxFields = 512
+	maxSize   = 512 << 10 // all field names and values, in bytes
+)
+
+// Parse parses a secrets file. The result has at least one secret, and each secret has at least one
+// field. Parse rejects a file that holds ciphertext or references in place of values.
+func (src Source) Parse(text []byte) (*File, error) {
+	// Whatever Hizo has exported was stored on purpose, and can be imported again.
+	var object map[string]json.RawMessage
+	exported := json.Unmarshal(text, &object) == nil && len(object) == 1 && object["$secrets"] != nil
+	if err := src.CheckFile(text); err != nil && !exported {
+		return nil, err
+	}
+	f, err := src.parse(text, true)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range slices.Sorted(maps.Keys(f.Secrets)) {
+		s, size := f.Secrets[path], 0
+		for _, field := range s.Names() {
+			size += len(field) + len(s.Fields[field])
+		}
+		if len(s.Fields) > maxFields || size > maxSize {
+			return nil, fmt.Errorf("%s has more than %d fields or %d KiB: split it into several secrets",
+				cmp.Or(path, "the secret"), maxFields, maxSize>>10)
+		}
+		if err := src.checkSecret(s); err != nil && !exported {
+			return nil, err
+		}
+	}
+	return f, nil
+}
+
+// ParseEdited parses the names and values that a user has written as "env" or "json". Unlike
+// Source.Parse, it accepts all values.
+func ParseEdited(text []byte, format string) (*File, error) {
+	return Source{Format: format}.parse(text, false)
+}
+
+// parse parses a file. If manifests is true, it recognizes Kubernetes objects in any JSON or YAML.
+func (src Source) parse(text []byte, manifests bool) (*File, error) {
 	if !utf8.Valid(text) {
 		return nil, errors.New("the file is not UTF-8: save it in that encoding")
 	}
-	f := &File{Format: format, Secrets: map[string]Secret{}}
+	f := &File{Format: src.Format, Secrets: map[string]Secret{}}
+	body, auto := bytes.TrimPrefix(text, []byte("\ufeff")), src.Format == "" || src.Format == "auto"
+	var docs []json.RawMessage
 	var err error
-	switch auto := format == "auto"; {
-	case format == "env", auto && looksDotenv.Match(text):
-		f.Format, err = "env", f.dotenv(text)
-	case auto && looksCSV.Match(text):
-		f.Format, err = "Infisical", f.csv(text)
-	case format == "json", auto && looksJSON.Match(text):
+	switch {
+	case src.Format == "env", auto && looksDotenv.Match(body):
+		f.Format, err = "env", f.dotenv(text, src.Env)
+	case auto && looksCSV.Match(body):
+		f.Format, err = "Infisical", f.csv(body)
+	case src.Format == "json", auto && looksJSON.Match(body):
 		f.Format = "json"
-		err = f.documents(text, auto)
+		docs, err = documents(body)
 	default:
 		f.Format = "yaml"
-		if text, err = yamlToJSON(text); err == nil {
-			err = f.documents(text, auto)
+		if body, err = yamlToJSON(body); err == nil {
+			docs, err = documents(body)
+		}
+	}
+	if manifests && slices.ContainsFunc(docs, func(doc json.RawMessage) bool { return isManifest(doc) }) {
+		f.Format, err, docs = kubernetes, f.kubernetes(docs, src), nil
+	}
+	for _, doc := range docs {
+		tool := ""
+		if auto {
+			tool = recognize(doc)
+		}
+		f.Format = cmp.Or(tool, f.Format)
+		if err := f.export(tool, doc, len(docs) > 1); err != nil {
+			return nil, err
 		}
 	}
 	if err == nil && len(f.Secrets) == 0 {
@@ -83,15 +153,16 @@ func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	return nil
 }
 
-func (f *File) dotenv(text []byte) error {
-	variables, err := dotenv.Parse(string(text))
-	for _, v := range variables {
-		value := []byte(v.Value)
-		if bytes.Contains(value, []byte("${")) || bytes.Contains(value, []byte(name.Scheme)) {
-			f.Notes = append(f.Notes,
-				"the value of "+v.Name+" seems to refer to another one: it is stored as it stands")
-		}
-		err = cmp.Or(err, f.add("", v.Name, value, false))
+func (f *File) dotenv(text []byte, env map[string]string) error {
+	parsed, err := dotenv.Parse(string(text), env, nil)
+	f.Notes = append(f.Notes, parsed.Warnings...)
+	if len(parsed.Inherited) > 0 {
+		f.Notes = append(f.Notes,
+			"values are expanded with these variables of your environment: "+strings.Join(parsed.Inherited, ", "))
+	}
+	for _, v := range parsed.Variables {
+		delete(f.Secrets[""].Fields, v.Name) // the last assignment counts
+		err = cmp.Or(err, f.add("", v.Name, []byte(v.Value), false))
 	}
 	return err
 }
@@ -107,35 +178,23 @@ func (f *File) csv(text []byte) error {
 	return err
 }
 
-// documents reads a sequence of concatenated JSON values, as produced by calling a tool once for
+// documents splits a sequence of concatenated JSON values, as produced by calling a tool once for
 // each secret.
-func (f *File) documents(text []byte, auto bool) error {
-	var docs []json.RawMessage
+func documents(text []byte) (docs []json.RawMessage, _ error) {
 	for d := json.NewDecoder(bytes.NewReader(text)); ; {
 		var doc json.RawMessage
 		err := d.Decode(&doc)
 		if errors.Is(err, io.EOF) {
-			break
+			return docs, nil
 		}
 		if err != nil {
 			if e, ok := errors.AsType[*json.SyntaxError](err); ok {
 				text = text[:min(int(e.Offset), len(text))]
 			}
-			return fmt.Errorf("line %d: this is not valid JSON", 1+bytes.Count(text, []byte("\n")))
+			return nil, fmt.Errorf("line %d: this is not valid JSON", 1+bytes.Count(text, []byte("\n")))
 		}
 		docs = append(docs, doc)
 	}
-	for _, doc := range docs {
-		tool := ""
-		if auto {
-			tool = recognize(doc)
-		}
-		f.Format = cmp.Or(tool, f.Format)
-		if err := f.export(tool, doc, len(docs) > 1); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // object adds the members of a JSON object to a secret.

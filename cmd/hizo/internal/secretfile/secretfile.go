@@ -1,5 +1,5 @@
-// Package secretfile reads and writes files that hold whole secrets: .env, JSON, YAML, and the
-// exports of other tools.
+// Package secretfile reads and writes files that hold whole secrets: .env, JSON, YAML,
+// Kubernetes manifests, and the exports of other tools.
 //
 // A single secret is a JSON object. Several secrets are an object that maps paths to such objects:
 //
@@ -20,7 +20,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
@@ -71,8 +70,11 @@ func Marshal(secrets map[string]Secret) []byte {
 	for path, s := range secrets {
 		objects[path] = s.Object()
 	}
-	if one := objects[""]; len(objects) == 1 && one != nil && recognize(one) == "" {
-		return one
+	// Leave out "$secrets" unless Parse would take the object for the file of another tool.
+	if one := objects[""]; len(objects) == 1 && one != nil {
+		if f, err := (Source{}).Parse(one); err == nil && f.Format == "json" {
+			return one
+		}
 	}
 	return marshal(map[string]any{"$secrets": objects})
 }
@@ -87,20 +89,18 @@ func marshal(v any) []byte {
 	return bytes.TrimSpace(b.Bytes())
 }
 
-// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It returns an
-// error if a field cannot be represented as a variable.
-func (s Secret) Dotenv() ([]byte, error) {
-	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\r", `\r`)
-	var out []byte
+// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It also returns
+// the fields that python-dotenv, Docker Compose or bash would not read back. It returns an error if a
+// field is binary.
+func (s Secret) Dotenv() (text []byte, notPortable []string, _ error) {
 	for _, field := range s.Names() {
-		switch value := s.Fields[field]; {
-		case !dotenv.ValidName(field) || !utf8.Valid(value) || bytes.IndexByte(value, 0) >= 0:
-			return nil, fmt.Errorf("a .env file can't hold the name or the value of the field %s: use JSON", field)
-		case bytes.ContainsAny(value, "'\r"):
-			out = fmt.Appendf(out, "%s=\"%s\"\n", field, escape.Replace(string(value)))
-		default:
-			out = fmt.Appendf(out, "%s='%s'\n", field, value)
+		line, portable, err := dotenv.Format(field, string(s.Fields[field]))
+		if err != nil {
+			return nil, nil, fmt.Errorf("a .env file can't hold the value of the field %s: use JSON", field)
+		}
+		if text = append(text, line...); !portable {
+			notPortable = append(notPortable, field)
 		}
 	}
-	return out, nil
+	return text, notPortable, nil
 }

@@ -57,11 +57,54 @@ func TestFormats(t *testing.T) {
 		{"1Password", item + `{"title":"b","category":"PASSWORD","fields":[{"id":"password","value":"p"}]}`,
 			`{"$secrets":{"My_hub":{"api_key":"k","test_api_key":"t"},"b":{"password":"p"}}}`},
 	} {
-		f, err := Parse([]byte(c.text), "auto")
+		f, err := Source{}.Parse([]byte(c.text))
 		if err != nil {
 			t.Errorf("%s: %v", c.text, err)
 		} else if got := string(Marshal(f.Secrets)); got != c.want || f.Format != c.format {
 			t.Errorf("%s\n got %s %s\nwant %s %s", c.text, f.Format, got, c.format, c.want)
+		}
+	}
+}
+
+// Kubernetes 1.34 decodes data as base64, and lets stringData override it ("Secrets" in its
+// documentation). kubectl prints several objects as a List, the API server as a SecretList whose
+// items have no kind, and Helm as documents with comments.
+func TestKubernetesSecrets(t *testing.T) {
+	const head = "apiVersion: v1\nkind: Secret\nmetadata:\n  creationTimestamp: null\n  name: db\n"
+	const a, b = `"metadata":{"name":"a"},"data":{"A":"eA=="}}`, `"metadata":{"name":"b"},"stringData":{"B":"y"}}`
+	const both, secret = `{"$secrets":{"a":{"A":"x"},"b":{"B":"y"}}}`, `{"apiVersion":"v1","kind":"Secret",`
+	for text, want := range map[string]string{
+		head + "data:\n  DB_PASSWORD: czNjcmV0\n":                `{"DB_PASSWORD":"s3cret"}`,
+		head + "data: {A: eA==, B: eA==}\nstringData: {B: y}":    `{"A":"x","B":"y"}`,
+		head + "data:\n  .key: /wA=\n  E:\n  N: 1234\n":          `{".key":{"$base64":"/wA="},"E":"","N":{"$base64":"1234"}}`,
+		head + "data:\n  A: |\n    czNj\n    cmV0\n":             `{"A":"s3cret"}`,
+		head + "stringData:\n  A: |\n    x\n  B: 007\n  C: 1.10": `{"A":"x\n","B":"007","C":"1.10"}`,
+		"---\n# Source: empty.yaml\n---\n# Source: db.yaml\n" + head + "data: {A: eA==}\n---\n---\n" +
+			"apiVersion: v1\nkind: ConfigMap\ndata: {C: z}\n---\n": `{"A":"x"}`,
+		secret + a:                     `{"A":"x"}`,
+		secret + a + "\n" + secret + b: both,
+		"---\n" + secret + a + "\n---\n---\n" + secret + b:                                  both,
+		`{"apiVersion":"v1","kind":"List","items":[` + secret + a + "," + secret + b + "]}": both,
+		`{"apiVersion":"v1","kind":"SecretList","items":[{` + a + ",{" + b + "]}":           both,
+	} {
+		for _, format := range []string{"auto", map[bool]string{true: "json", false: "yaml"}[text[0] == '{']} {
+			if f, err := (Source{Format: format}).Parse([]byte(text)); err != nil {
+				t.Errorf("%s: %v", text, err)
+			} else if got := string(Marshal(f.Secrets)); got != want {
+				t.Errorf("%s\n got %s\nwant %s", text, got, want)
+			}
+		}
+	}
+	for text, want := range map[string]string{
+		head + "data: {A: canary!}":                 "not base64",
+		head + "stringData: {A: {b: canary}}":       "not a string",
+		head + "data: {A: eA==}\n---\nA: canary":    "other documents",
+		head + "data: {A: eA==}\n---\n" + head:      "two secrets",
+		"apiVersion: v1\nkind: Config\nusers: []\n": "no Secret",
+	} {
+		if _, err := (Source{}).Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) ||
+			strings.Contains(err.Error(), "canary") {
+			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
 }
@@ -81,7 +124,7 @@ func TestMistakesAreNamedWithoutValues(t *testing.T) {
 		`{"SecretValues":[],"Errors":[{}]}`: "could not export",
 		fromVault(t, "deleted.json"):        "deleted in Vault",
 	} {
-		if _, err := Parse([]byte(text), "auto"); err == nil || !strings.Contains(err.Error(), want) ||
+		if _, err := (Source{}).Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) ||
 			strings.Contains(err.Error(), "canary") {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
@@ -91,21 +134,24 @@ func TestMistakesAreNamedWithoutValues(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	all := []Secret{
 		{Fields: map[string][]byte{"ARN": []byte("a"), "SecretString": []byte("b")}},
+		{Fields: map[string][]byte{"apiVersion": []byte("v1"), "kind": []byte("Secret")}},
+		{Fields: map[string][]byte{"A": []byte("op://v/i/f"), "B": []byte("mac: ENC[AES256_GCM,data:")}},
 		{Fields: map[string][]byte{
 			"a.b": []byte(`{"$base64":"AA=="}`), "c": nil, "d": {0xff, 0},
 		}, JSON: []string{"a.b", "c"}},
 	}
 	for _, value := range []string{"", " a ", "#", "'\"\\n$x`", "a\r\nb\n", `\`, "5", "null", "ü\u2028"} {
 		s := Secret{Fields: map[string][]byte{"A": []byte(value)}}
-		text, _ := s.Dotenv()
-		if f, err := Parse(text, "auto"); err != nil || !f.Secrets[""].Equal(s) {
+		text, _, _ := s.Dotenv()
+		if f, err := (Source{}).Parse(text); err != nil || !f.Secrets[""].Equal(s) {
 			t.Errorf("%q: %v, %v", text, f, err)
 		}
 		all = append(all, s)
 	}
 	for _, s := range all {
 		secrets := map[string]Secret{"": s}
-		if f, err := Parse(Marshal(secrets), "auto"); err != nil || !maps.EqualFunc(f.Secrets, secrets, Secret.Equal) {
+		if f, err := (Source{}).Parse(Marshal(secrets)); err != nil ||
+			!maps.EqualFunc(f.Secrets, secrets, Secret.Equal) {
 			t.Errorf("%s: %v, %v", Marshal(secrets), f, err)
 		}
 	}

@@ -13,14 +13,15 @@ import (
 )
 
 func (f *finder) dotenv() error {
-	variables, err := dotenv.Parse(f.text)
+	// Nothing is expanded, because only ciphertext that is written in a line can be replaced there.
+	file, err := dotenv.Parse(f.text, nil, func(dotenv.Variable) (string, error) { return "", nil })
 	if err != nil {
 		if e, ok := errors.AsType[*dotenv.Error](err); ok {
 			return &Error{Line: e.Line, Reason: e.Reason}
 		}
 		return err
 	}
-	for _, v := range variables {
+	for _, v := range file.Variables {
 		if err := f.add(entry{key: v.Name, value: v.Value, line: v.Line, start: f.line(v.Line)}); err != nil {
 			return err
 		}

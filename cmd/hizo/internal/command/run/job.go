@@ -21,6 +21,7 @@ type runJob struct {
 	path      string
 	argv      []string
 	vars      []variable // variables from the environment, files and flags; pipeline variables are added later
+	files     envFiles
 	idTokens  []idTokenFile
 	wants     values.Job
 	pristine  bool
@@ -96,28 +97,37 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 			return injected || slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key })
 		})
 	}
-	for _, v := range j.vars {
-		if v.want == nil {
-			if err := addVariable(&cmd, v.name, []byte(v.plain)); err != nil {
-				return cmd, err
-			}
+	if err := j.addVariables(&cmd, set); err != nil {
+		for _, f := range cmd.Files {
+			f.Close()
 		}
-	}
-	for _, v := range set.Values {
-		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
-			continue // a literal value from an env file overrides the pipeline variable of the same name
-		}
-		if err := j.add(&cmd, v); err != nil {
-			for _, f := range cmd.Files {
-				f.Close()
-			}
-			return cmd, err
-		}
+		return cmd, err
 	}
 	if j.masks != nil {
 		cmd.Masks = j.masks.with(set)
 	}
 	return cmd, nil
+}
+
+// addVariables adds all variables that are not inherited.
+func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
+	first := len(cmd.Env)
+	for _, v := range j.vars {
+		if v.want == nil && v.assignment == 0 {
+			if err := addVariable(cmd, v.name, []byte(v.plain)); err != nil {
+				return err
+			}
+		}
+	}
+	var overridden []string // pipeline variables that a literal value replaces
+	for _, v := range set.Values {
+		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
+			overridden = append(overridden, v.Name+"="+string(v.Bytes.Reveal()))
+		} else if err := j.add(cmd, v); err != nil {
+			return err
+		}
+	}
+	return j.files.expand(cmd, j.vars, append(overridden, cmd.Env[first:]...))
 }
 
 func (j *runJob) add(cmd *child.Command, v values.Value) error {

@@ -25,7 +25,7 @@ import (
 // Cmd is `hizo run`.
 type Cmd struct {
 	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also accepts a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a template with references in braces."`
-	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this file, resolving references and encrypted variables. Files override the pipeline, later files override earlier ones, and --env overrides all files."`
+	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this .env file, resolving references and encrypted variables. Files override the pipeline, later files override earlier ones, and --env overrides all files."`
 	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. Users need permission from \"hizo pipeline allow\". Workloads can omit the name. They get their pipeline by default unless you pass --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Do not set the variables of the workload's pipeline."`
 	Pristine      bool         `group:"variables" help:"Do not pass the current environment to the command."`
@@ -68,6 +68,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
+	job.files.note = s.Note
 	reaction, stop, err := c.parseReaction()
 	if err != nil {
 		return err
@@ -207,11 +208,18 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 		return nil, fmt.Errorf("--secret-mode %s is not a file mode that its owner can read: use one such as 0400",
 			c.SecretMode)
 	}
-	vars, err := c.variables(os.Environ())
+	job := &runJob{argv: argv, pristine: c.Pristine, inherited: c.InheritedEnv(), mode: os.FileMode(mode)}
+	if err := job.files.read(c.EnvFile); err != nil {
+		return nil, err
+	}
+	if !c.Pristine {
+		job.files.inherited = job.inherited
+	}
+	vars, err := c.variables(os.Environ(), &job.files)
 	if err != nil {
 		return nil, err
 	}
-	job := &runJob{argv: argv, vars: vars, pristine: c.Pristine, inherited: c.InheritedEnv(), mode: os.FileMode(mode)}
+	job.vars = vars
 	if job.idTokens, err = c.idTokenFiles(vars); err != nil {
 		return nil, err
 	}

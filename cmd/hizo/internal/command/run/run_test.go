@@ -1,6 +1,7 @@
 package run
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -89,13 +90,20 @@ func TestVariablesWinInOrder(t *testing.T) {
 		Env:     []string{"X=hizo://ml/db#g@2"}, SecretFile: []string{"F=hizo://ml/db#h"},
 		SecretFD: []string{"D=hizo://ml/db#i"},
 	}
-	vars, err := c.variables(nil)
+	var files envFiles
+	if err := files.read(c.EnvFile); err != nil {
+		t.Fatal(err)
+	}
+	vars, err := c.variables(nil, &files)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var got []string
 	for _, v := range vars {
-		text := v.name + "=" + v.plain
+		text := v.name + "="
+		if v.want == nil {
+			text += fmt.Sprint("assignment ", v.assignment)
+		}
 		if v.want != nil {
 			text += v.want.Ref.String()
 		}
@@ -103,7 +111,8 @@ func TestVariablesWinInOrder(t *testing.T) {
 		got = append(got, text)
 	}
 	want := []string{
-		"Z=hizo://ml/db#f", "Y=2", "X=hizo://ml/db#g@2", "F=hizo://ml/db#h file", "D=hizo://ml/db#i descriptor",
+		"Z=hizo://ml/db#f", "Y=assignment 4", "X=hizo://ml/db#g@2", "F=hizo://ml/db#h file",
+		"D=hizo://ml/db#i descriptor",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -118,7 +127,7 @@ func TestReserved(t *testing.T) {
 	} {
 		for _, allow := range []bool{false, true} {
 			c := Cmd{Env: []string{name + "=hizo://ml/db#f"}, AllowReserved: allow}
-			if _, err := c.variables(nil); (err == nil) != (allow || !want) {
+			if _, err := c.variables(nil, &envFiles{}); (err == nil) != (allow || !want) {
 				t.Errorf("%s, allowed %v: %v", name, allow, err)
 			}
 		}

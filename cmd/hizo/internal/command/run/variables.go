@@ -9,7 +9,6 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -26,14 +25,17 @@ const (
 // variable is a variable of the command's environment.
 type variable struct {
 	name  string
-	plain string       // literal value; used only if `want` is nil
+	plain string       // literal value; used only if `want` is nil and `assignment` is 0
 	want  *values.Want // secret, lease or encrypted variable to fetch
 	as    delivery
+
+	assignment int    // position among the assignments of all env files, from 1; 0 if not from a file
+	text       string // the assignment's value from which `want` was parsed
 }
 
 // variables collects the command's variables from the environment, files and flags, in increasing
 // order of precedence.
-func (c *Cmd) variables(environ []string) ([]variable, error) {
+func (c *Cmd) variables(environ []string, files *envFiles) ([]variable, error) {
 	var out []variable
 	set := func(v variable) {
 		out = slices.DeleteFunc(out, func(old variable) bool { return old.name == v.name })
@@ -48,14 +50,12 @@ func (c *Cmd) variables(environ []string) ([]variable, error) {
 			set(v)
 		}
 	}
-	for _, path := range c.EnvFile {
-		vars, err := fromFile(path)
-		if err != nil {
-			return nil, err
-		}
-		for _, v := range vars {
-			set(v)
-		}
+	vars, err := files.variables()
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range vars {
+		set(v)
 	}
 	for as, flags := range [][]string{asVariable: c.Env, asFile: c.SecretFile, asDescriptor: c.SecretFD} {
 		for _, flag := range flags {
@@ -94,30 +94,6 @@ func fromEnvironment(environ []string) ([]variable, error) {
 			return nil, fmt.Errorf("the environment variable %s: %w", key, err)
 		}
 		out = append(out, variable{name: key, want: &want})
-	}
-	return out, nil
-}
-
-func fromFile(path string) ([]variable, error) {
-	text, err := cli.ReadFile(path, dotenv.MaxFile)
-	if err != nil {
-		return nil, fmt.Errorf("environment file: %w", err)
-	}
-	parsed, err := dotenv.Parse(string(text))
-	if err != nil {
-		return nil, fmt.Errorf("environment file %s: %w", path, err)
-	}
-	var out []variable
-	for _, p := range parsed {
-		v := variable{name: p.Name, plain: p.Value}
-		if values.Wanted(p.Value) {
-			want, err := values.ParseWant(p.Name, p.Value)
-			if err != nil {
-				return nil, fmt.Errorf("environment file %s, line %d: %w", path, p.Line, err)
-			}
-			v.plain, v.want = "", &want
-		}
-		out = append(out, v)
 	}
 	return out, nil
 }

@@ -63,8 +63,8 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 // secret, and otherwise as JSON.
 func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secretfile.Secret, err error) {
 	format := "env"
-	text, err := secret.Dotenv()
-	if err != nil || len(secret.JSON) > 0 {
+	text, notPortable, err := secret.Dotenv()
+	if err != nil || len(notPortable) > 0 || len(secret.JSON) > 0 {
 		format = "json"
 		if text, err = cli.Encode(format, secret.Object()); err != nil {
 			return none, err
@@ -90,9 +90,12 @@ func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secre
 		if err != nil {
 			return none, err
 		}
-		parsed, err := secretfile.Parse(edited, format)
+		parsed, err := secretfile.ParseEdited(edited, format)
 		clear(edited)
 		if err == nil {
+			for _, note := range parsed.Notes {
+				s.Note("warning: %s", note)
+			}
 			return parsed.Secrets[""], nil
 		}
 		if s.Confirm(err.Error()+". Edit again?", false) != nil {

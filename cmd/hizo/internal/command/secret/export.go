@@ -61,7 +61,7 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	if len(secrets) == 0 {
 		return errors.New("no secrets found that you can reveal: `hizo secret list` shows what a vault holds")
 	}
-	text, err := c.text(s.Flags.Format, secrets)
+	text, err := c.text(s, secrets)
 	if err != nil {
 		return err
 	}
@@ -76,17 +76,22 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	return err
 }
 
-func (c *exportCmd) text(format string, secrets map[string]secretfile.Secret) ([]byte, error) {
+func (c *exportCmd) text(s *cli.Session, secrets map[string]secretfile.Secret) ([]byte, error) {
 	if c.Dotenv {
-		return secrets[""].Dotenv()
+		text, notPortable, err := secrets[""].Dotenv()
+		if len(notPortable) > 0 {
+			s.Note("warning: python-dotenv, Docker Compose or bash cannot read back %s: JSON holds all names and values",
+				strings.Join(notPortable, ", "))
+		}
+		return text, err
 	}
 	compact := secretfile.Marshal(secrets)
 	defer clear(compact)
-	if format == "yaml" {
+	if format := s.Flags.Format; format == "yaml" {
 		// The YAML encoder is lossy, for example for long numbers. If the result does not
 		// round-trip, fall back to JSON, which is valid YAML.
 		text, _ := cli.Encode(format, compact)
-		if back, err := secretfile.Parse(text, "auto"); err == nil &&
+		if back, err := (secretfile.Source{}).Parse(text); err == nil &&
 			maps.EqualFunc(back.Secrets, secrets, secretfile.Secret.Equal) {
 			return text, nil
 		}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -14,7 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // maxImport is the maximum size of an imported file, in bytes.
@@ -22,7 +25,7 @@ const maxImport = 64 << 20
 
 type importCmd struct {
 	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"Destination secret. For a file with several secrets, specify a vault or path. For an export of all vaults, specify /. The vault is created if it does not exist."`
-	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
+	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, Kubernetes Secrets, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
 	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Input format (default: detected). Use env, json or yaml for plain names and values. Use vault to read from the Vault or OpenBao server at VAULT_ADDR."`
 	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). It is created if necessary."`
 	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
@@ -99,7 +102,11 @@ func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
 		return nil, err
 	}
 	defer clear(text)
-	file, err := secretfile.Parse(text, c.From)
+	file, err := secretfile.Source{
+		Format: c.From, Path: c.File, Destination: c.Where,
+		// A file must not be able to copy the user's login into a secret that others can read.
+		Env: dotenv.Environ(values.WithoutCredentials(os.Environ(), false)),
+	}.Parse(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.File, err)
 	}

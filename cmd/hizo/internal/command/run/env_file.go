@@ -1,0 +1,147 @@
+package run
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// envFiles holds the files of --env-file. They are parsed twice. The first pass finds the references
+// and encrypted variables to fetch. The second pass computes the other values, so that ${NAME}
+// expands to what the command gets as NAME, wherever that comes from.
+//
+// Only references that are written in a file are resolved. Text that is expanded into a value, which
+// an attacker may control, never adds one.
+type envFiles struct {
+	paths, texts []string
+	inherited    []string                         // environment that ${NAME} can use; has no credentials
+	note         func(format string, args ...any) // prints the warnings; nil once they are printed
+}
+
+// unresolved stands for the value of a reference or an encrypted variable that was not fetched. No
+// variable can hold it.
+const unresolved = "\x00unresolved"
+
+func (f *envFiles) read(paths []string) error {
+	for _, path := range paths {
+		text, err := cli.ReadFile(path, dotenv.MaxFile)
+		if err != nil {
+			return fmt.Errorf("environment file: %w", err)
+		}
+		if err := (secretfile.Source{Path: path}).CheckFile(text); err != nil {
+			return fmt.Errorf("environment file %s: %w", path, err)
+		}
+		f.paths, f.texts = append(f.paths, path), append(f.texts, string(text))
+	}
+	return nil
+}
+
+// parse parses all files in order, and returns their warnings. For resolve, see dotenv.Parse.
+func (f *envFiles) parse(
+	env map[string]string, resolve func(path string, v dotenv.Variable) (string, error),
+) (warnings []string, _ error) {
+	for i, path := range f.paths {
+		var resolved []string
+		file, err := dotenv.Parse(f.texts[i], env, func(v dotenv.Variable) (string, error) {
+			value, err := resolve(path, v)
+			resolved = append(resolved, value)
+			return value, err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("environment file %s: %w", path, err)
+		}
+		for k, v := range file.Variables {
+			env[v.Name] = resolved[k]
+		}
+		for _, w := range file.Warnings {
+			warnings = append(warnings, path+": "+w)
+		}
+	}
+	return warnings, nil
+}
+
+// variables is the first pass. It returns one variable for each assignment.
+func (f *envFiles) variables() (out []variable, _ error) {
+	_, err := f.parse(dotenv.Environ(f.inherited), func(path string, v dotenv.Variable) (string, error) {
+		out = append(out, variable{name: v.Name, assignment: len(out) + 1})
+		switch {
+		case !values.Wanted(v.Literal):
+			return v.Value, secretfile.Source{Path: path}.CheckValue(v.Name, v.Value)
+		case v.Err != nil:
+			return "", v.Err
+		case countReferences(v.Value) != countReferences(v.Literal):
+			return "", errUnresolved(v.Name)
+		}
+		want, err := values.ParseWant(v.Name, v.Value)
+		out[len(out)-1].want, out[len(out)-1].text = &want, v.Value
+		return "", err
+	})
+	return out, err
+}
+
+// expand is the second pass. It adds the variables without references to cmd. The fetched argument
+// holds the values of the flags, the pipeline and the files' references, as NAME=VALUE.
+func (f *envFiles) expand(cmd *child.Command, vars []variable, fetched []string) error {
+	if len(f.paths) == 0 {
+		return nil
+	}
+	final, env, got := map[string]variable{}, dotenv.Environ(f.inherited), dotenv.Environ(fetched)
+	for _, v := range vars {
+		final[v.name] = v
+	}
+	for key, value := range env {
+		if values.Wanted(value) {
+			env[key] = unresolved
+		}
+	}
+	for key, value := range got {
+		if v := final[key]; v.assignment == 0 || v.want == nil { // a file's reference counts from its line on
+			env[key] = value
+		}
+	}
+	assignment := 0
+	warnings, err := f.parse(env, func(_ string, v dotenv.Variable) (string, error) {
+		assignment++
+		last, wanted := final[v.Name], values.Wanted(v.Literal)
+		switch {
+		case last.assignment == 0: // a flag overrides the files
+			return got[v.Name], nil
+		case v.Err != nil:
+			return "", v.Err
+		case last.assignment != assignment && wanted:
+			return unresolved, nil
+		case last.assignment != assignment:
+			return v.Value, nil
+		case strings.Contains(v.Value, unresolved):
+			return "", errUnresolved(v.Name)
+		case last.want == nil && !wanted:
+			return v.Value, addVariable(cmd, v.Name, []byte(v.Value))
+		case last.text != v.Value:
+			return "", fmt.Errorf("%s has a reference and also expands a value from the cluster: "+
+				"write both as references in braces, or both as ${NAME}", v.Name)
+		}
+		return got[v.Name], nil
+	})
+	if err == nil && f.note != nil {
+		for _, w := range warnings {
+			f.note("warning: %s", w)
+		}
+		f.note = nil
+	}
+	return err
+}
+
+func countReferences(s string) int {
+	return strings.Count(s, name.Scheme) + strings.Count(s, name.LeaseScheme) + strings.Count(s, name.ConnectScheme)
+}
+
+func errUnresolved(variable string) error {
+	return fmt.Errorf("%s expands a reference or an encrypted variable that is inherited or replaced later, "+
+		"and so is not resolved: set it once, in the file", variable)
+}

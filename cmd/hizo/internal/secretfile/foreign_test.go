@@ -1,0 +1,192 @@
+package secretfile
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+var (
+	realTools = flag.Bool("tools", false, "encrypt files with the real tools, and run the commands that errors name")
+	update    = flag.Bool("update", false, "with -tools, rewrite testdata/encrypted")
+)
+
+// encrypted lists, by file name, how the real tools encrypt DB_PASSWORD=s3cret, and the command that
+// the error must name. testdata/encrypted has their output, from SOPS 3.13.1, age 1.3.1, dotenvx
+// 2.38.2, ansible-core 2.19.15, git-crypt 0.7, GnuPG 2.2, OpenSSL 3.0, ejson 1.5.4 and kubeseal 0.27.1.
+var encrypted = map[string]struct{ encrypt, command string }{
+	"sops.env":  {"sops -e p.env >$F", "sops -d sops.env"},
+	"sops.yaml": {"sops -e p.yaml >$F", "sops -d sops.yaml"},
+	"sops.json": {"sops -e p.json >$F", "sops -d sops.json"},
+	"sops.ini":  {"(echo [db]; cat p.env) >p.ini; sops -e p.ini >$F", "sops -d sops.ini"},
+	"sops.bin":  {"cp p.env p.bin; sops -e p.bin >$F", "sops -d sops.bin"},
+	"sops.env.enc": {
+		"sops -e p.env >$F", "sops -d --input-type dotenv --output-type dotenv sops.env.enc",
+	},
+	"sops-secret.yaml": {"sops -e --encrypted-regex '^data$' secret.yaml >$F", "sops -d sops-secret.yaml"},
+	"dotenvx.env":      {"cp p.env $F; dotenvx encrypt -f $F", "dotenvx decrypt --stdout -f dotenvx.env"},
+	"age.bin":          {"age -r $SOPS_AGE_RECIPIENTS p.env >$F", "age -d -i KEY_FILE age.bin"},
+	"age.asc":          {"age -a -r $SOPS_AGE_RECIPIENTS p.env >$F", "age -d -i KEY_FILE age.asc"},
+	"gpg.bin":          {"gpg -e -r test@example.com -o $F p.env", "gpg -d gpg.bin"},
+	"gpg.asc":          {"gpg -a -e -r test@example.com -o $F p.env", "gpg -d gpg.asc"},
+	"gpg-symmetric":    {"gpg -c -o $F p.env", "gpg -d gpg-symmetric"},
+	"ansible.yaml":     {"ansible-vault encrypt --output $F p.yaml", "ansible-vault view ansible.yaml"},
+	"ansible-inline.yaml": {
+		"ansible-vault encrypt_string s3cret --name NAME >$F",
+		"ansible localhost -e @ansible-inline.yaml -m debug -a var=NAME",
+	},
+	"openssl.bin": {
+		"openssl enc -aes-256-cbc -pbkdf2 -in p.env -out $F <passwords", "openssl enc -d -aes-256-cbc -pbkdf2 -in openssl.bin",
+	},
+	"a.ejson": {
+		`printf '{"_public_key":"%s","DB_PASSWORD":"s3cret"}' $(ejson keygen -w) >$F; ejson encrypt $F`,
+		"ejson decrypt a.ejson",
+	},
+	"git-crypt.env": {
+		`git init -q; git-crypt init; echo "$F filter=git-crypt" >.gitattributes; cp p.env $F; git add $F .gitattributes
+		git -c user.name=a -c user.email=a@example.com commit -qm a; git-crypt add-gpg-user -n test@example.com
+		git -c user.name=a -c user.email=a@example.com commit -qm b; git-crypt lock`,
+		"git-crypt unlock && cat git-crypt.env",
+	},
+	"sealed.yaml": {
+		`openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -subj /CN=a -out cert.pem
+		kubeseal --cert cert.pem -n ml -o yaml <secret.yaml >$F`,
+		"kubectl get secret db -n ml -o yaml",
+	},
+}
+
+// rejected checks that a file is rejected in every format, with an error that has the wanted text.
+func rejected(t *testing.T, path string, text []byte, want string) {
+	t.Helper()
+	_, err := Source{Path: path, Destination: "ml/app"}.Parse(text)
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("%s %.60q: %v, want %q", path, text, err, want)
+	}
+	for _, format := range []string{"env", "json", "yaml"} {
+		if _, err := (Source{Format: format}).Parse(text); err == nil {
+			t.Errorf("%s %.60q is accepted as %s", path, text, format)
+		}
+	}
+}
+
+// An encrypted file was once imported as values, like in jdx/mise#12331.
+func TestEncryptedFilesAreRejected(t *testing.T) {
+	for file, c := range encrypted {
+		text, err := os.ReadFile("testdata/encrypted/" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rejected(t, file, text, "`"+c.command)
+	}
+}
+
+// These samples follow the documentation of each tool.
+func TestReferencesAreRejected(t *testing.T) {
+	random := strings.Repeat("Ab3/", 12)
+	for value, want := range map[string]string{
+		"op://dev/db/password":                                "`op inject -i 'my file' | hizo secret import ml/app -`",
+		"postgres://u:{{ op://dev/db/password }}@db":          "op inject",
+		"ref+vault://secret/db#/password":                     "vals flatten -f",
+		"x-secretref+awssecrets://db+":                        "vals flatten -f",
+		"@Microsoft.KeyVault(VaultName=v;SecretName=db)":      "Azure Key Vault",
+		"{{resolve:secretsmanager:db:SecretString:password}}": "AWS",
+		"sm://project/db":                                     "Google",
+		"vault:secret/data/db#password":                       "Vault reference",
+		"<path:secret/data/db#password>":                      "Vault reference",
+		"vault:v1:" + random:                                  "ciphertext of Vault",
+		"v1:" + random[:16] + ":" + random:                    "Pulumi",
+		"keeper://uid/field/password":                         "Keeper",
+		"ENC[PKCS7," + random + "]":                           "eyaml",
+		"ENC(" + random + ")":                                 "Jasypt",
+		"{cipher}" + random:                                   "Spring",
+		"hizo://ml/db#password":                               "`hizo run --env-file 'my file' -- COMMAND`",
+		"postgres://u:{hizo-lease://ml/db#password}@db":       "hizo run",
+		"hizo-connect://ml/db":                                "hizo run",
+		"hizo:v1:" + random:                                   "hizo run",
+	} {
+		for _, form := range []string{
+			"OK=1\nA='@'", "A: '@'", `{"A":{"b":["@"]}}`, "apiVersion: v1\nkind: Secret\nstringData:\n  A: '@'",
+		} {
+			text := []byte(strings.Replace(form, "@", value, 1))
+			if _, err := (Source{Path: "my file", Destination: "ml/app"}).Parse(text); err == nil ||
+				!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), value) {
+				t.Errorf("%s: %v, want %q", text, err, want)
+			}
+		}
+	}
+	const object = "apiVersion: example.com/v1\nmetadata: {name: db}\nkind: "
+	for text, want := range map[string]string{
+		object + "ExternalSecret\nspec: {target: {name: made}}":                   "`kubectl get secret made -o yaml | hizo",
+		object + "VaultStaticSecret\nspec: {destination: {name: made}}":           "kubectl get secret made",
+		object + "SecretProviderClass\nspec: {secretObjects: [secretName: made]}": "kubectl get secret made",
+		object + "Secret\ndata: {A: eA==}\n---\n" + object + "OnePasswordItem":    "kubectl get secret db",
+		"# development\nDOTENV_VAULT_DEVELOPMENT=\"" + random + "\"\n":            "dotenv-vault decrypt",
+		random + "--" + random[:16] + "--" + random[:22] + "==":                   "rails",
+	} {
+		rejected(t, "file", []byte(text), want)
+	}
+}
+
+func TestValuesThatResembleReferencesAreAccepted(t *testing.T) {
+	const text = "# OLD=op://dev/db/password\nA=shop://a/b\nB=encrypted:yes\nC=vault:8200\nD=ENC(x)\nE=wasm://a\n" +
+		"F=arn:aws:secretsmanager:us-east-1:1:secret:db\nG=v1:a:b\nDOTENV_VAULT_PATH=/x\nH=!vault\n"
+	if _, err := (Source{}).Parse([]byte(text)); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestRealTools encrypts a file with each tool, and runs the command that the error names.
+func TestRealTools(t *testing.T) {
+	if !*realTools {
+		t.Skip("needs SOPS and other tools: run make e2e SUITE=dotenv")
+	}
+	dir := t.TempDir()
+	shell := func(file, script string) []byte {
+		// Without a terminal, the tools read their passwords from standard input.
+		cmd := exec.Command("setsid", "-w", "sh", "-ec", `export HOME=$PWD GNUPGHOME=$PWD EJSON_KEYDIR=$PWD F=$1
+			export SOPS_AGE_KEY_FILE=KEY_FILE ANSIBLE_VAULT_PASSWORD_FILE=password LC_ALL=C.UTF-8
+			export SOPS_AGE_RECIPIENTS=$(age-keygen -y KEY_FILE)
+			`+script, "sh", file)
+		var stderr strings.Builder
+		cmd.Dir, cmd.Stdin, cmd.Stderr = dir, strings.NewReader("password\n"), &stderr
+		out, err := cmd.Output()
+		if err != nil {
+			t.Errorf("%s: %v: %s", script, err, &stderr)
+		}
+		return out
+	}
+	defer shell("", "gpgconf --kill all")
+	shell("", `age-keygen -o KEY_FILE; echo password >password; cat password password >passwords
+		printf 'batch\npinentry-mode loopback\npassphrase password\n' >gpg.conf; echo s2k-count 65536 >gpg-agent.conf
+		gpg --quick-gen-key test@example.com future-default default never
+		echo DB_PASSWORD=s3cret >p.env; echo DB_PASSWORD: s3cret >p.yaml; echo '{"DB_PASSWORD":"s3cret"}' >p.json
+		kubectl create secret generic db --from-env-file p.env --dry-run=client -o yaml >secret.yaml`)
+	imports := func(what string, text []byte) {
+		if f, err := (Source{}).Parse(text); err != nil || string(f.Secrets[""].Fields["DB_PASSWORD"]) != "s3cret" {
+			t.Errorf("%s: imported %q: %v", what, f, err)
+		}
+	}
+	imports("kubectl", shell("", "cat secret.yaml"))
+	for file, c := range encrypted {
+		shell(file, c.encrypt)
+		text, _ := os.ReadFile(filepath.Join(dir, file))
+		rejected(t, file, text, "`"+c.command)
+		switch file {
+		case "sealed.yaml": // needs a cluster
+		case "ansible-inline.yaml":
+			if out := shell(file, c.command); !strings.Contains(string(out), `"NAME": "s3cret"`) {
+				t.Errorf("%s: %s", c.command, out)
+			}
+		default:
+			imports(c.command, shell(file, c.command))
+		}
+		if *update {
+			if err := os.WriteFile("testdata/encrypted/"+file, text, 0o600); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+}
