@@ -55,6 +55,7 @@ var quiet = []string{
 
 // listed are the other files that were written by hand.
 var listed = []string{
+	"A=x\u2028\n", "A=x\r",
 	"A=1\nA=2\n", // Hugging Face's chat-ui sets a name twice
 	"MY-KEY=1\na.b=1\n", "A=${UNSET}\n", "A=${C}\nC=1\n", "B=1\nA=${B}\n", "A=pa$word\n", "A=$OUTER/x\n",
 	"A=${BLANK:-x}\n", "A='${OUTER}'\n", "A= # a comment\n", "A = 1\n", "A=two words\n", "A=\"a\\nb\"\n",
@@ -108,7 +109,9 @@ func generate(t *testing.T, n int) (out []verdict) {
 			pick([]string{"="}, " =", "= ", "=\t", "==", ": ", "+=") +
 			quote + text("canary", "x/y", "${OUTER}", "${A:-d}") + quote +
 			pick([]string{"\n", "\n", "", " # it's\n", "\nD=${C:-d}\n"}, " \n", "#c\n", "\t# c\n", "\r\n", ";\n", " D=1\n")
-		out = append(out, verdict{File: file})
+		// Only Docker Compose reads "NAME: VALUE". It must not agree with the others by chance, because
+		// the line repeats an earlier value.
+		out = append(out, verdict{File: strings.NewReplacer("A: ", "C: ", "B: ", "C: ").Replace(file)})
 	}
 	return out
 }

@@ -289,13 +289,16 @@ func (p *parser) unquoted(exported bool) string {
 			break
 		}
 	}
-	line = strings.TrimRight(line, " \t")
+	if line = strings.TrimRight(line, " \t"); line != strings.TrimRightFunc(line, unicode.IsSpace) {
+		p.warn(warnSpace)
+	}
+	line = strings.TrimRightFunc(line, unicode.IsSpace)
 	if strings.ContainsFunc(line, func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }) ||
 		strings.ContainsAny(line, "\\'\"`;&|<>()") || strings.Contains(":"+line, ":~") ||
 		exported && strings.Contains(line, "{") && (strings.Contains(line, ",") || strings.Contains(line, "..")) {
 		p.warn(warnUnquoted)
 	}
-	return p.expand(strings.TrimRightFunc(line, unicode.IsSpace), false, 0)
+	return p.expand(line, false, 0)
 }
 
 // quoted reads a value in single or double quotes, and the rest of its last line. For python-dotenv
