@@ -9,14 +9,15 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
-	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
 )
 
 // yamlToJSON converts YAML to JSON and preserves the spelling of scalars. The library's conversion
 // would turn the PIN 007 into 7, and 1.10 into 1.1.
 func yamlToJSON(text []byte) (out []byte, err error) {
-	file, err := parser.ParseBytes(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), 0)
+	file, err := varfile.ParseYAML(strings.ReplaceAll(string(text), "\r\n", "\n"))
 	if e, ok := errors.AsType[yaml.Error](err); ok && e.GetToken() != nil {
 		return nil, fmt.Errorf("line %d: this is not valid YAML, or a name is given twice", e.GetToken().Position.Line)
 	}

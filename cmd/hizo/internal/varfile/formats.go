@@ -7,7 +7,9 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/parser"
+	"github.com/goccy/go-yaml/token"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 )
@@ -96,8 +98,23 @@ func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 	return nil, nil
 }
 
+// ParseYAML parses all documents of a YAML file. Its errors can quote the file.
+//
+// The library (version 1.19) stops without an error at a document that is empty or has only comments,
+// which is common in the output of Helm. ParseYAML therefore removes such documents first.
+func ParseYAML(text string) (*ast.File, error) {
+	var tokens token.Tokens
+	for _, t := range lexer.Tokenize(text) {
+		empty := t.Type == token.DocumentHeaderType && len(tokens) > 0 && tokens[len(tokens)-1].Type == t.Type
+		if !empty && t.Type != token.CommentType {
+			tokens = append(tokens, t)
+		}
+	}
+	return parser.Parse(tokens, 0)
+}
+
 func (f *finder) yaml() error {
-	file, err := parser.ParseBytes([]byte(f.text), 0)
+	file, err := ParseYAML(f.text)
 	if err != nil {
 		// the YAML library's error could quote secrets from the file
 		return &Error{Line: 1, Reason: "the file is not valid YAML"}

@@ -65,6 +65,8 @@ env:            # variables
 list: [1,   2]
 other: {C: '<C>', d: e}
 `, "A@3 B@5 C@7"},
+		"dotenv with a name twice, and expansions": {varfile.Dotenv, "A=<A>\nB=${A}${X:?}\nA=<A>", "A@1 A@3"},
+		"yaml after an empty document":             {varfile.YAML, "---\n# nothing\n---\nA: <A>\n", "A@4"},
 		"yaml of Kubernetes, in two documents": {varfile.YAML, `spec:
   containers:
   - env:
@@ -128,7 +130,7 @@ func TestFindRejects(t *testing.T) {
 		"not JSON":         {varfile.JSON, "{\"A\": " + a, 1, "not valid JSON"},
 		"unfinished JSON":  {varfile.JSON, "{\"A\": \"" + a + "\"", 1, "not valid JSON"},
 		"not YAML":         {varfile.YAML, "a: [", 1, "not valid YAML"},
-		"not dotenv":       {varfile.Dotenv, "x", 1, "NAME=VALUE"},
+		"not dotenv":       {varfile.Dotenv, "x y", 1, "NAME=VALUE"},
 		"over two lines":   {varfile.YAML, "A: >-\n  " + a[:40] + "\n  " + a[40:], 2, "not an encrypted variable"},
 		"larger than that": {varfile.JSON, strings.Repeat(" ", varfile.MaxFile+1), 1, "larger"},
 	} {
