@@ -193,11 +193,8 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
 		for _, field := range slices.Sorted(maps.Keys(at)) {
 			line, _, err := dotenv.Format(strings.ToUpper(field), at[field])
-			if err == nil {
-				_, err = f.WriteString(line)
-			}
-			if err != nil {
-				return err
+			if _, writeErr := f.WriteString(line); err != nil || writeErr != nil {
+				return errors.Join(err, writeErr)
 			}
 		}
 		return f.Chmod(c.mode())

@@ -26,8 +26,8 @@ var (
 	update = flag.Bool("update", false, "with -files, rewrite "+recorded)
 )
 
-// recorded holds the verdicts of python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 on the listed
-// files and on the first generated ones. The tests of the Python package read it too.
+// recorded holds the verdicts of python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 on the
+// listed files and on the first generated ones. The tests of the Python package read it too.
 const recorded = "testdata/verdicts.jsonl"
 
 // environment is what all readers inherit.
@@ -108,9 +108,10 @@ func generate(t *testing.T, n int) (out []verdict) {
 			pick([]string{"C"}, "A", "B", "c_1", "MY-KEY", "a.b", "1C", "export", "exported") +
 			pick([]string{"="}, " =", "= ", "=\t", "==", ": ", "+=") +
 			quote + text("canary", "x/y", "${OUTER}", "${A:-d}") + quote +
-			pick([]string{"\n", "\n", "", " # it's\n", "\nD=${C:-d}\n"}, " \n", "#c\n", "\t# c\n", "\r\n", ";\n", " D=1\n")
-		// Only Docker Compose reads "NAME: VALUE". It must not agree with the others by chance, because
-		// the line repeats an earlier value.
+			pick([]string{"\n", "\n", "", " # it's\n", "\nD=${C:-d}\n"},
+				" \n", "#c\n", "\t# c\n", "\r\n", ";\n", " D=1\n")
+		// Only Docker Compose reads "NAME: VALUE". It must not agree with the others by chance,
+		// because the line repeats an earlier value.
 		out = append(out, verdict{File: strings.NewReplacer("A: ", "C: ", "B: ", "C: ").Replace(file)})
 	}
 	return out
@@ -279,8 +280,8 @@ func stderr(err error) []byte {
 	return nil
 }
 
-// readInCompose returns nil for a file that Docker Compose rejects. It reads many files at a time, as
-// one service each, and repeats that without any file that an error names.
+// readInCompose returns nil for a file that Docker Compose rejects. It reads many files at a time,
+// as one service each, and repeats that without any file that an error names.
 func readInCompose(t *testing.T, dir string, n int) []map[string]string {
 	out, rejected := make([]map[string]string, n), regexp.MustCompile(`failed to read \S*/(\d+)\.env`)
 	for first := 0; first < n; first += 40 {
@@ -316,8 +317,8 @@ func readInCompose(t *testing.T, dir string, n int) []map[string]string {
 	return out
 }
 
-// readInBash returns the environment after each file, or an empty map if the file ends the shell. The
-// shell is restricted and finds no programs, because many files are commands to it.
+// readInBash returns the environment after each file, or an empty map if the file ends the shell.
+// The shell is restricted and finds no programs, because many files are commands to it.
 func readInBash(t *testing.T, dir string, n int) (out []map[string]string) {
 	const script = `PATH=.; for ((i = 0; i < $1; i++)); do
 		(set -ar; . $i.env; set +a

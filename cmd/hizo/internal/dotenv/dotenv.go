@@ -7,10 +7,10 @@
 //	several lines'
 //	DOUBLE="${PLAIN} and ${OTHER:-default} are expanded, as without quotes; \n \" \\ \$ are escapes"
 //
-// The format has no standard. Where python-dotenv, Docker Compose and bash agree on a file's values,
-// this package returns those values. Where they differ, it returns a warning, and normally the value
-// on which two of them agree. A differential test checks both rules, also for the Python package's
-// copy of this reader (api/python/src/hizo/_dotenv.py).
+// The format has no standard. Where python-dotenv, Docker Compose and bash agree on a file's
+// values, this package returns those values. Where they differ, it returns a warning, and normally
+// the value on which two of them agree. A differential test checks both rules, also for the Python
+// package's copy of this reader (api/python/src/hizo/_dotenv.py).
 //
 // Errors and warnings name lines and variables, but never quote a value.
 package dotenv
@@ -220,8 +220,8 @@ func endsLine(s string) bool {
 	return s == "" || s[0] == '\n' || s[0] == '#'
 }
 
-// statement reads one line, or several if a quoted value spans them. It stores an assignment in p.v.
-// It returns the reason if the line is invalid.
+// statement reads one line, or several if a quoted value spans them. It stores an assignment in
+// p.v. It returns the reason if the line is invalid.
 func (p *parser) statement() string {
 	if p.space(); endsLine(p.text) {
 		p.restOfLine()

@@ -96,7 +96,8 @@ func TestValuesWhereProgramsDiffer(t *testing.T) {
 		{"A=1\nA=2", "2", "line 2 (A): the name is set a second time"},
 	} {
 		got := readInGo(c.file)
-		if got.Values == nil || got.Values["A"] != c.value || !strings.Contains(strings.Join(got.Messages, ""), c.warning) {
+		if got.Values == nil || got.Values["A"] != c.value ||
+			!strings.Contains(strings.Join(got.Messages, ""), c.warning) {
 			t.Errorf("%s: got %q, want %q and a warning with %q", c.file, got, c.value, c.warning)
 		}
 	}

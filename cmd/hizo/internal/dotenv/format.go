@@ -23,7 +23,8 @@ func Format(name, value string) (line string, portable bool, err error) {
 		}
 		spellings = append(spellings, `"`+strings.ReplaceAll(escaped, "$", `\$`)+`"`)
 	}
-	spellings = append(spellings, "'"+strings.NewReplacer("'", `'\''`, `\`, `'\\'`, "\r\n", "\r''\n").Replace(value)+"'")
+	forShell := strings.NewReplacer("'", `'\''`, `\`, `'\\'`, "\r\n", "\r''\n")
+	spellings = append(spellings, "'"+forShell.Replace(value)+"'")
 	for _, spelling := range spellings {
 		f, err := Parse(name+"="+spelling, nil, nil)
 		if err != nil || len(f.Variables) != 1 || f.Variables[0].Name != name || f.Variables[0].Value != value {

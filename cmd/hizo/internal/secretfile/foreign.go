@@ -23,8 +23,8 @@ import (
 type foreign struct {
 	what    string
 	pattern *regexp.Regexp
-	// command prints the file with its real values. FILE stands for the path. It is "" if the tool has
-	// no such command.
+	// command prints the file with its real values. FILE stands for the path. It is "" if the tool
+	// has no such command.
 	command string
 }
 
@@ -91,7 +91,8 @@ func (src Source) CheckFile(text []byte) error {
 		return fmt.Errorf("the file has values that are encrypted with Ansible Vault: show each with "+
 			"`ansible localhost -e @%s -m debug -a var=NAME`, and store it with `hizo secret set`", src.word())
 	}
-	// A binary OpenPGP message begins with a packet of type 1 or 3 (RFC 9580, sections 4.2 and 10.3).
+	// A binary OpenPGP message begins with a packet of type 1 or 3 (RFC 9580, sections 4.2 and
+	// 10.3).
 	if !utf8.Valid(text) && strings.IndexByte("\x84\x85\x8c\xc1\xc3", text[0]) >= 0 {
 		return src.reject("the file is encrypted with GPG", "gpg -d FILE")
 	}
@@ -133,7 +134,8 @@ func (src Source) CheckValue(field, value string) error {
 }
 
 // checkSecret checks all values of a secret, including the strings inside JSON values. It also
-// rejects Hizo's own references and encrypted variables, which are not resolved once they are stored.
+// rejects Hizo's own references and encrypted variables, which are not resolved once they are
+// stored.
 func (src Source) checkSecret(s Secret) error {
 	for _, field := range s.Names() {
 		var value any = string(s.Fields[field])
@@ -149,7 +151,8 @@ func (src Source) checkSecret(s Secret) error {
 			case string:
 				if name.HasReference(v) || encryptedvar.Is(v) {
 					return fmt.Errorf("%s holds a Hizo reference or encrypted variable, not a value: "+
-						"use the file with `hizo run --env-file %s -- COMMAND`, or remove this field", field, src.word())
+						"use the file with `hizo run --env-file %s -- COMMAND`, or remove this field",
+						field, src.word())
 				}
 				if err := src.CheckValue(field, v); err != nil {
 					return err
@@ -160,7 +163,8 @@ func (src Source) checkSecret(s Secret) error {
 	return nil
 }
 
-// reject returns the error for a file that lacks the real values. The command prints them, or is "".
+// reject returns the error for a file that lacks the real values. The command prints them, or is
+// "".
 func (src Source) reject(why, command string) error {
 	destination := shellWord(cmp.Or(src.Destination, "VAULT/PATH"))
 	if command == "" {

@@ -14,9 +14,10 @@ var (
 	update    = flag.Bool("update", false, "with -tools, rewrite testdata/encrypted")
 )
 
-// encrypted lists, by file name, how the real tools encrypt DB_PASSWORD=s3cret, and the command that
-// the error must name. testdata/encrypted has their output, from SOPS 3.13.1, age 1.3.1, dotenvx
-// 2.38.2, ansible-core 2.19.15, git-crypt 0.7, GnuPG 2.2, OpenSSL 3.0, ejson 1.5.4 and kubeseal 0.27.1.
+// encrypted lists, by file name, how the real tools encrypt DB_PASSWORD=s3cret, and the command
+// that the error must name. testdata/encrypted has their output, from SOPS 3.13.1, age 1.3.1,
+// dotenvx 2.38.2, ansible-core 2.19.15, git-crypt 0.7, GnuPG 2.2, OpenSSL 3.0, ejson 1.5.4 and
+// kubeseal 0.27.1.
 var encrypted = map[string]struct{ encrypt, command string }{
 	"sops.env":  {"sops -e p.env >$F", "sops -d sops.env"},
 	"sops.yaml": {"sops -e p.yaml >$F", "sops -d sops.yaml"},
@@ -39,7 +40,8 @@ var encrypted = map[string]struct{ encrypt, command string }{
 		"ansible localhost -e @ansible-inline.yaml -m debug -a var=NAME",
 	},
 	"openssl.bin": {
-		"openssl enc -aes-256-cbc -pbkdf2 -in p.env -out $F <passwords", "openssl enc -d -aes-256-cbc -pbkdf2 -in openssl.bin",
+		"openssl enc -aes-256-cbc -pbkdf2 -in p.env -out $F <passwords",
+		"openssl enc -d -aes-256-cbc -pbkdf2 -in openssl.bin",
 	},
 	"a.ejson": {
 		`printf '{"_public_key":"%s","DB_PASSWORD":"s3cret"}' $(ejson keygen -w) >$F; ejson encrypt $F`,

@@ -35,8 +35,8 @@ func (t *scalarText) UnmarshalJSON(raw []byte) error {
 
 func isManifest(doc []byte) bool { return has(doc, "apiVersion", "kind") }
 
-// kubernetes parses Secret manifests. If there are several, each one's name becomes its path. Objects
-// that have nothing to do with secrets are skipped.
+// kubernetes parses Secret manifests. If there are several, each one's name becomes its path.
+// Objects that have nothing to do with secrets are skipped.
 func (f *File) kubernetes(docs []json.RawMessage, src Source) error {
 	var secrets []manifest
 	for i := 0; i < len(docs); i++ {
@@ -79,7 +79,8 @@ func (f *File) kubernetes(docs []json.RawMessage, src Source) error {
 // kubernetesSecret adds the values of a Secret. As in Kubernetes, stringData overrides data.
 func (f *File) kubernetesSecret(path string, m manifest) error {
 	var data, stringData map[string]scalarText
-	if m.Data != nil && decode(m.Data, &data) != nil || m.StringData != nil && decode(m.StringData, &stringData) != nil {
+	if m.Data != nil && decode(m.Data, &data) != nil ||
+		m.StringData != nil && decode(m.StringData, &stringData) != nil {
 		return fmt.Errorf("a value of the Secret %q is not a string: put it in quotes", m.Metadata.Name)
 	}
 	fields := map[string][]byte{}

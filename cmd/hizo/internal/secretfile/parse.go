@@ -42,8 +42,8 @@ type Source struct {
 	Format string
 	// Env holds the variables that ${NAME} in a .env file can use, besides those of the file.
 	Env map[string]string
-	// Path is the file's path or "-", and Destination is the secret as VAULT/PATH. They are optional,
-	// and appear only in the commands that errors suggest.
+	// Path is the file's path or "-", and Destination is the secret as VAULT/PATH. They are
+	// optional, and appear only in the commands that errors suggest.
 	Path, Destination string
 }
 

@@ -89,9 +89,9 @@ func marshal(v any) []byte {
 	return bytes.TrimSpace(b.Bytes())
 }
 
-// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It also returns
-// the fields that python-dotenv, Docker Compose or bash would not read back. It returns an error if a
-// field is binary.
+// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It also
+// returns the fields that python-dotenv, Docker Compose or bash would not read back. It returns an
+// error if a field is binary.
 func (s Secret) Dotenv() (text []byte, notPortable []string, _ error) {
 	for _, field := range s.Names() {
 		line, portable, err := dotenv.Format(field, string(s.Fields[field]))

@@ -100,8 +100,9 @@ func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 
 // ParseYAML parses all documents of a YAML file. Its errors can quote the file.
 //
-// The library (version 1.19) stops without an error at a document that is empty or has only comments,
-// which is common in the output of Helm. ParseYAML therefore removes such documents first.
+// The library (version 1.19) stops without an error at a document that is empty or has only
+// comments, which is common in the output of Helm. ParseYAML therefore removes such documents
+// first.
 func ParseYAML(text string) (*ast.File, error) {
 	var tokens token.Tokens
 	for _, t := range lexer.Tokenize(text) {

@@ -12,12 +12,12 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// envFiles holds the files of --env-file. They are parsed twice. The first pass finds the references
-// and encrypted variables to fetch. The second pass computes the other values, so that ${NAME}
-// expands to what the command gets as NAME, wherever that comes from.
+// envFiles holds the files of --env-file. They are parsed twice. The first pass finds the
+// references and encrypted variables to fetch. The second pass computes the other values, so that
+// ${NAME} expands to what the command gets as NAME, wherever that comes from.
 //
-// Only references that are written in a file are resolved. Text that is expanded into a value, which
-// an attacker may control, never adds one.
+// Only references that are written in a file are resolved. Text that is expanded into a value,
+// which an attacker may control, never adds one.
 type envFiles struct {
 	paths, texts []string
 	inherited    []string                         // environment that ${NAME} can use; has no credentials

@@ -80,7 +80,7 @@ func (c *exportCmd) text(s *cli.Session, secrets map[string]secretfile.Secret) (
 	if c.Dotenv {
 		text, notPortable, err := secrets[""].Dotenv()
 		if len(notPortable) > 0 {
-			s.Note("warning: python-dotenv, Docker Compose or bash cannot read back %s: JSON holds all names and values",
+			s.Note("warning: python-dotenv, Docker Compose or bash cannot read back %s: export JSON instead",
 				strings.Join(notPortable, ", "))
 		}
 		return text, err
