@@ -111,8 +111,9 @@ func label(what, s string, most int, extra string) (string, error) {
 }
 
 // Field checks the name of one field of a secret. The name may contain ASCII letters of either
-// case, digits, '-', '_' and '.'. It must not consist only of dots. It must not begin with '-',
-// which a command line would read as a flag.
+// case, digits, '-', '_' and '.', and also ':', '[' and ']', which .NET and Spring use for nested
+// settings. It must not consist only of dots. It must not begin with '-', which a command line
+// would read as a flag.
 func Field(s string) (string, error) {
 	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "field", Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -129,8 +130,8 @@ func Field(s string) (string, error) {
 	}
 	for i := range len(s) {
 		c := s[i]
-		if !isAlnum(c) && c != '-' && c != '_' && c != '.' {
-			return reject("has a byte that is not allowed (0x%02x) at %d: use letters, digits, '-', '_', '.'", c, i)
+		if !isAlnum(c) && strings.IndexByte("-_.:[]", c) < 0 {
+			return reject("has a byte that is not allowed (0x%02x) at %d: use letters, digits and any of -_.:[]", c, i)
 		}
 	}
 	return s, nil

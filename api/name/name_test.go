@@ -164,6 +164,7 @@ func TestPath(t *testing.T) {
 func TestField(t *testing.T) {
 	for _, s := range []string{
 		"password", "CA.crt", ".dockerconfigjson", "a-b", "_x", "0", strings.Repeat("f", MaxField),
+		"kafka.servers[0]", "ConnectionStrings:Default",
 	} {
 		if got, err := Field(s); err != nil || got != s {
 			t.Errorf("%q: %q, %v; want it accepted unchanged", s, got, err)

@@ -29,10 +29,11 @@ import (
 type route struct {
 	// RPC method whose concurrency and size limits apply to this route. If it is empty, requests
 	// are limited to Limits.Small bytes.
-	method string
-	vault  bool // tokens and errors use the format of Vault's API
-	web    bool // the token is a cookie, and errors are plain text
-	serve  func(x *exchange, r *http.Request)
+	method  string
+	vault   bool // tokens and errors use the format of Vault's API
+	web     bool // the token is a cookie, and errors are plain text
+	unknown bool // no method has this path
+	serve   func(x *exchange, r *http.Request)
 }
 
 // routeOf returns the route for a request. It matches the path exactly as the client sent it, and
@@ -42,12 +43,12 @@ func (s *Server) routeOf(r *http.Request) route {
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	// A path that starts with "//v1/" is invalid. Route it to the Vault API anyway, so that the
-	// error is in Vault's format.
-	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") {
+	// A path with anything before "/v1/" is invalid. Route it to the Vault API anyway, because a
+	// Vault client would take the 404 below for a missing secret.
+	if strings.Contains(path, "/v1/") {
 		return s.vaultRoute(path)
 	}
-	return route{serve: func(x *exchange, _ *http.Request) {
+	return route{unknown: true, serve: func(x *exchange, _ *http.Request) {
 		x.reject(http.StatusNotFound, errNoMethod)
 	}}
 }
@@ -144,6 +145,12 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	r = r.WithContext(ctx)
 	if err := admitHeaders(r); err != nil {
 		return err
+	}
+	// Do not wait for the body: the client of a bidirectional stream, such as gRPC reflection, ends
+	// it only after a response.
+	if to.unknown && r.ProtoMajor == 2 {
+		to.serve(x, r)
+		return nil
 	}
 	var body []byte
 	if r.ContentLength != 0 {

@@ -15,11 +15,17 @@ import (
 
 // This file routes requests to the Vault-compatible API (Config.Vault).
 
+// noVaultRoute tells a Vault client why it is not served. The status is 400, because clients take
+// 404 for a missing secret.
+func noVaultRoute(why string) route {
+	return route{vault: true, serve: func(x *exchange, _ *http.Request) {
+		writeVaultError(x, status.Error(codes.InvalidArgument, why))
+	}}
+}
+
 func (s *Server) vaultRoute(path string) route {
 	if s.vault == nil {
-		return route{vault: true, serve: func(x *exchange, _ *http.Request) {
-			writeVaultError(x, apierror.NotFound("Vault's API is off on this node: set vault_api in its configuration"))
-		}}
+		return noVaultRoute("Vault's API is off on this node: set vault_api in its configuration")
 	}
 	to := route{vault: true, serve: func(x *exchange, r *http.Request) { s.vault.ServeHTTP(x, r) }}
 	switch {
@@ -39,8 +45,6 @@ func writeVaultError(w http.ResponseWriter, err error) {
 	switch {
 	case apierror.From(err).Reason == hizov1.ReasonTooLarge:
 		code = http.StatusRequestEntityTooLarge
-	case st.Code() == codes.NotFound:
-		code = http.StatusNotFound
 	case st.Code() == codes.ResourceExhausted:
 		code = http.StatusTooManyRequests
 		w.Header().Set("Retry-After", "1")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -138,6 +139,9 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodPost {
 		// The body may contain a secret value, so apply the larger size limit of the Put method.
 		to.method = hizov1.SecretService_Put_FullMethodName
+	}
+	if strings.HasPrefix(r.URL.Path, "/v1/") {
+		to = noVaultRoute("this is the port of the web UI: set VAULT_ADDR to the address in vault_api.listen")
 	}
 	s.serveRoute(w, r, to)
 }

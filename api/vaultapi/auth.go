@@ -49,7 +49,7 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) 
 	}
 	out, err := login(ctx, body)
 	if err != nil {
-		if code := toVaultError(err).Status; code == http.StatusForbidden || code == http.StatusNotFound {
+		if toVaultError(err).Status == http.StatusForbidden {
 			err = wire.Invalid("%s", messageOf(err))
 		}
 		return nil, err
@@ -58,7 +58,7 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) 
 }
 
 func noLogin() error {
-	return wire.Errorf(http.StatusNotFound,
+	return wire.Invalid(
 		"no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
 }
 

@@ -36,7 +36,8 @@ func messageOf(err error) string { return status.Convert(err).Message() }
 // current version.
 func wrongCAS(err error) bool { return infoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
 
-// toVaultError maps an error to the HTTP status and message that Vault clients expect.
+// toVaultError maps an error to the HTTP status and message that Vault clients expect. The code
+// NotFound becomes 400: where it means a missing secret, the `bare404` function has replaced it.
 func toVaultError(err error) *wire.Error {
 	if e, ok := errors.AsType[*wire.Error](err); ok {
 		return e
@@ -49,8 +50,6 @@ func toVaultError(err error) *wire.Error {
 		return wire.Denied("invalid token: " + e.Message)
 	case code == codes.PermissionDenied:
 		return wire.Denied(e.Message)
-	case code == codes.NotFound:
-		e.Status = http.StatusNotFound
 	case reason == hizov1.ReasonRateLimited, reason == hizov1.ReasonOverloaded:
 		ms, _ := strconv.Atoi(info.GetMetadata()[hizov1.InfoRetryAfter])
 		e.Status, e.RetryAfter = http.StatusTooManyRequests, time.Duration(ms)*time.Millisecond

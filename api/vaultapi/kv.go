@@ -3,6 +3,7 @@ package vaultapi
 import (
 	"context"
 	"encoding/json"
+	"net/http"
 	"strings"
 	"unicode/utf8"
 
@@ -26,15 +27,30 @@ const (
 // permission.
 const jobHint = "a job gets its values from `hizo agent`, which serves this API too, or from `hizo run`"
 
-// kv serves the paths of Vault's key/value secrets engine, version 2.
-func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
+// kv serves the paths of Vault's key/value secrets engine.
+func (h *handler) kv(ctx context.Context, r request) (resp *wire.Response, err error) {
 	vault, kind, path, err := r.KV()
-	if err != nil {
-		return nil, err
+	if err == nil {
+		resp, err = h.routeKV(ctx, r, vault, kind, path)
 	}
+	// Report a missing secret only in a vault that exists. Any other path may belong to a secrets
+	// engine that Hizo does not have, such as database/creds/ROLE.
+	if wire.IsNotFound(err) || status.Code(err) == codes.NotFound {
+		switch failed := h.findVault(ctx, vault, "look for the vault"); status.Code(failed) {
+		case codes.OK, codes.PermissionDenied:
+		case codes.NotFound:
+			err = wire.Invalid("no vault is named %s, and Hizo has no secrets engine other than KV: see `hizo vault list`", vault)
+		default:
+			err = failed
+		}
+	}
+	return resp, err
+}
+
+func (h *handler) routeKV(ctx context.Context, r request, vault, kind, path string) (*wire.Response, error) {
 	switch r.Verb + " " + kind {
-	case "GET data":
-		return h.read(ctx, r, vault, path)
+	case "GET data", "GET " + wire.KindV1:
+		return h.read(ctx, r, vault, kind, path)
 	case "POST data":
 		return h.put(ctx, r, vault, path)
 	case "PATCH data":
@@ -54,7 +70,7 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 			return nil, err
 		}
 		return wire.Metadata(versions)
-	case "LIST metadata":
+	case "LIST metadata", "LIST " + wire.KindV1:
 		return h.list(ctx, vault, path)
 	case "DELETE metadata":
 		_, err := mutate(ctx, h.secrets.Purge, &hizov1.PurgeRequest{Vault: vault, Path: path})
@@ -62,9 +78,12 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	case "POST metadata", "PATCH metadata":
 		return nil, h.putMetadata(ctx, r, vault, path)
 	case "GET config":
-		return &wire.Response{Data: wire.Config()}, h.findVault(ctx, vault, "read the configuration")
+		return h.readConfig(ctx, vault)
 	case "POST config":
 		return nil, h.configure(ctx, r, vault)
+	case "POST " + wire.KindV1, "DELETE " + wire.KindV1:
+		return nil, wire.Errorf(http.StatusMethodNotAllowed,
+			"unsupported operation: Hizo has only the KV engine, and changes need its version 2, at VAULT/data/PATH")
 	}
 	return nil, wire.WrongVerb()
 }
@@ -78,7 +97,7 @@ func bare404(err error) error {
 	return err
 }
 
-func (h *handler) read(ctx context.Context, r request, vault, path string) (*wire.Response, error) {
+func (h *handler) read(ctx context.Context, r request, vault, kind, path string) (*wire.Response, error) {
 	number, err := r.Version()
 	if err != nil {
 		return nil, err
@@ -89,14 +108,13 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		})
 		switch reason := reasonOf(err); {
 		case err == nil:
-			version := wire.Version{
-				Number: out.GetVersion(), Created: out.GetCreatedUnix(), Custom: out.GetMetadata().GetCustom(),
-			}
-			return wire.Secret(version, out.GetFields(), out.GetJsonFields())
+			return wire.Secret(kind, out)
 		case reason == hizov1.ReasonPermissionDenied:
 			return nil, wire.Denied(messageOf(err) + "; " + jobHint)
 		case reason != hizov1.ReasonDeleted && reason != hizov1.ReasonDestroyed:
 			return nil, bare404(err)
+		case kind == wire.KindV1:
+			return nil, wire.NotFound()
 		}
 		versions, err := h.versions(ctx, vault, path)
 		if err != nil {
@@ -108,7 +126,16 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		// The secret changed between the two calls above, and the version is no longer deleted or
 		// destroyed. Read it again.
 	}
-	return nil, wire.NotFound()
+	return nil, wire.Errorf(http.StatusTooManyRequests, "the secret kept changing: try again")
+}
+
+// isSecret reports whether a secret exists, and the caller is allowed to list its versions.
+func (h *handler) isSecret(ctx context.Context, vault, path string) (bool, error) {
+	_, err := h.versions(ctx, vault, path)
+	if wire.IsNotFound(err) || status.Code(err) == codes.PermissionDenied {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.VersionsResponse, error) {

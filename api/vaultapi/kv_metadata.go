@@ -2,28 +2,37 @@ package vaultapi
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 	"github.com/hizo/hizo/fsm"
 )
 
-// configure handles a request to configure a KV mount. It validates and audits the settings, but
-// does not apply them.
+func (h *handler) readConfig(ctx context.Context, vault string) (*wire.Response, error) {
+	if err := h.findVault(ctx, vault, "read the configuration"); err != nil {
+		return nil, err
+	}
+	found, err := h.isSecret(ctx, vault, "config")
+	if found {
+		return nil, wire.AmbiguousConfig(vault)
+	}
+	return &wire.Response{Data: wire.Config()}, err
+}
+
+// configure handles a request to configure a KV mount. It accepts only the settings in effect.
 func (h *handler) configure(ctx context.Context, r request, vault string) error {
 	body, err := r.body()
 	if err != nil {
 		return err
 	}
-	note, err := checkSettings(body)
-	if err != nil {
+	if err := checkSettings(body); err != nil {
 		return err
 	}
-	return h.findVault(ctx, vault, "config: "+note)
+	return h.findVault(ctx, vault, "config: the settings stay as they are")
 }
 
 // putMetadata updates a secret's custom_metadata. A POST that contains custom_metadata replaces the
@@ -47,7 +56,8 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 		}
 		req.Replace = string(body["custom_metadata"]) == "null"
 	}
-	if req.Reason, err = checkSettings(body); err != nil {
+	delete(body, "custom_metadata")
+	if err := checkSettings(body); err != nil {
 		return err
 	}
 	for _, key := range slices.Sorted(maps.Keys(custom)) {
@@ -61,30 +71,31 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 		}
 	}
 	_, err = mutate(ctx, h.secrets.PutMetadata, req)
-	return err
+	return bare404(err)
 }
 
-// checkSettings rejects unsupported KV settings if ignoring them could lose or expose data. If
-// max_versions is ignored, the returned note says so for the audit record.
-func checkSettings(body object) (note string, err error) {
-	var most uint32
-	if value := body["max_versions"]; !isNull(value) {
-		if most, err = number("max_versions", value); err != nil {
-			return "", err
+// checkSettings rejects every setting that differs from wire.Config, because Hizo would neither
+// apply it nor return it on the next read.
+func checkSettings(settings object) error {
+	for _, key := range slices.Sorted(maps.Keys(settings)) {
+		switch value := unquote(settings[key]); {
+		case isNull(settings[key]):
+		case key == "max_versions":
+			if value != "0" {
+				return wire.Invalid("max_versions must be 0: Hizo keeps %d versions of each secret", fsm.MaxVersions)
+			}
+		case key == "cas_required":
+			if value != "false" {
+				return wire.Invalid("cas_required must be false: Hizo checks cas only where a write has it")
+			}
+		case key == "delete_version_after":
+			if d, err := time.ParseDuration(value); value != "" && (err != nil || d != 0) {
+				return wire.Invalid("delete_version_after must be 0: Hizo does not delete versions by their age")
+			}
+		default: // do not quote the key, because the body may be a secret that was sent to the wrong path
+			return wire.Invalid("the body has an unknown setting: Hizo knows max_versions, cas_required, " +
+				"delete_version_after and a secret's custom_metadata")
 		}
 	}
-	switch after, err := body.seconds("delete_version_after"); {
-	case err != nil:
-		return "", err
-	case after != 0:
-		return "", wire.Invalid("delete_version_after must be 0: Hizo does not delete versions by their age")
-	case !isNull(body["cas_required"]) && unquote(body["cas_required"]) != "false":
-		return "", wire.Invalid("cas_required must be false: Hizo checks cas only where a write has it")
-	case most > fsm.MaxVersions:
-		return "", wire.Invalid("max_versions is at most %d: Hizo keeps so many versions of each secret",
-			fsm.MaxVersions)
-	case most == 0:
-		return "the settings stay as they are", nil
-	}
-	return fmt.Sprintf("asked for max_versions %d; %d versions are kept as before", most, fsm.MaxVersions), nil
+	return nil
 }

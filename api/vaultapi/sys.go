@@ -2,11 +2,9 @@ package vaultapi
 
 import (
 	"context"
-	"maps"
 	"net/http"
 	"strings"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -43,7 +41,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 // sys serves the endpoint that looks up which mount holds a path. It never returns 404, because
 // clients would conclude that the mount is KV version 1.
 func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
-	vault, ok := r.Mount()
+	vault, path, ok := r.Mount()
 	if !ok || r.Verb != http.MethodGet {
 		return nil, unsupported(r)
 	}
@@ -57,7 +55,10 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
 		return nil, wire.Denied("vault not found, or you have no permission in it; " + jobHint)
 	}
-	return &wire.Response{Data: wire.Mount(vault)}, err
+	if err != nil {
+		return nil, err
+	}
+	return wire.MountLookup(vault, path, func() (bool, error) { return h.isSecret(ctx, vault, path) })
 }
 
 // mounts lists the vaults.
@@ -75,17 +76,6 @@ func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 			break
 		}
 	}
-	writeWithLegacyFields(w, mounts)
+	wire.WriteWithLegacyFields(w, mounts)
 	return nil
-}
-
-// writeWithLegacyFields writes a response that contains the data twice: under "data", and at the
-// top level for older clients.
-func writeWithLegacyFields(w http.ResponseWriter, data wire.Object) {
-	resp := maps.Clone(data)
-	maps.Copy(resp, wire.Object{
-		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data,
-		"wrap_info": nil, "warnings": nil, "auth": nil,
-	})
-	wire.WriteBare(w, http.StatusOK, resp)
 }

@@ -20,10 +20,11 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 		policy.Versions: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Destroy: {"delete"},
 		policy.List: {"list"},
 	},
-	"delete":   {policy.Delete: {"update"}},
-	"undelete": {policy.Undelete: {"update"}},
-	"destroy":  {policy.Destroy: {"update"}},
-	"config":   {policy.List: {"read", "update"}},
+	"delete":    {policy.Delete: {"update"}},
+	"undelete":  {policy.Undelete: {"update"}},
+	"destroy":   {policy.Destroy: {"update"}},
+	"config":    {policy.List: {"read", "update"}},
+	wire.KindV1: {policy.Reveal: {"read"}, policy.List: {"list"}},
 }
 
 // permissions returns the caller's permissions, keyed by resource. Resources for which the caller
@@ -45,7 +46,12 @@ func (h *handler) permissions(
 // resourcesOf returns the vault and the secret that a KV API path names. It returns nothing for any
 // other path.
 func resourcesOf(apiPath string) (kind string, resources []string) {
-	vault, kind, path, err := wire.Request{Verb: wire.MethodList, Path: strings.Trim(apiPath, "/")}.KV()
+	r := wire.Request{Verb: http.MethodGet, Path: strings.Trim(apiPath, "/")}
+	vault, kind, path, err := r.KV()
+	if err != nil { // only a list can name a whole vault
+		r.Verb = wire.MethodList
+		vault, kind, path, err = r.KV()
+	}
 	switch {
 	case err != nil:
 		return "", nil
@@ -95,7 +101,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 			data["capabilities"] = words
 		}
 	}
-	writeWithLegacyFields(w, data)
+	wire.WriteWithLegacyFields(w, data)
 	return nil
 }
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/google/uuid"
+
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -37,10 +39,11 @@ func (v Version) json() versionJSON {
 	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
-// Secret returns the response to a read. Fields named in jsonFields hold JSON text, where an empty
-// value means null. All other fields are strings. Secret returns an error if a field is not valid
-// UTF-8.
-func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response, error) {
+// Secret returns the response to a read of a path of the given kind, "data" or KindV1. Fields named
+// in JsonFields hold JSON text, where an empty value means null. All other fields are strings.
+// Secret returns an error if a field is not valid UTF-8.
+func Secret(kind string, secret *hizov1.RevealResponse) (*Response, error) {
+	fields, jsonFields := secret.GetFields(), secret.GetJsonFields()
 	data := make(Object, len(fields))
 	for field, value := range fields {
 		isJSON := slices.Contains(jsonFields, field)
@@ -55,6 +58,10 @@ func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response
 			data[field] = string(value)
 		}
 	}
+	if kind == KindV1 {
+		return &Response{Data: data}, nil
+	}
+	v := Version{Number: secret.GetVersion(), Created: secret.GetCreatedUnix(), Custom: secret.GetMetadata().GetCustom()}
 	return &Response{Data: secretJSON{data, v.json()}}, nil
 }
 
@@ -143,8 +150,8 @@ func Keys(folder string, paths []string) (*Response, error) {
 func Mount(vault string) Object {
 	return Object{
 		"path": vault + "/", "type": "kv", "options": Object{"version": "2"}, "accessor": "kv_" + vault,
-		"description": "",
-		"config":      Object{"default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false},
-		"local":       false, "seal_wrap": false, "external_entropy_access": false,
+		"description": "", "uuid": uuid.NewSHA1(uuid.NameSpaceURL, []byte("hizo://"+vault)).String(),
+		"config": Object{"default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false},
+		"local":  false, "seal_wrap": false, "external_entropy_access": false,
 	}
 }

@@ -5,15 +5,10 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-
-	"github.com/hizo/hizo/api/name"
 )
 
 // MethodList is the nonstandard HTTP method that Vault uses for listing.
 const MethodList = "LIST"
-
-// MountsPath is the prefix of the endpoint that looks up which mount holds a path.
-const MountsPath = "sys/internal/ui/mounts/"
 
 // Request is a parsed request to Vault's HTTP API.
 type Request struct {
@@ -31,7 +26,7 @@ func Parse(r *http.Request) (Request, error) {
 	}
 	path, ok := strings.CutPrefix(r.URL.Path, "/v1/")
 	if !ok || path == "" {
-		return Request{}, NoRoute()
+		return Request{}, Invalid("the path must have the form /v1/PATH: set VAULT_ADDR to a URL without a path")
 	}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -40,8 +35,11 @@ func Parse(r *http.Request) (Request, error) {
 	if len(query["version"]) > 1 || len(query["list"]) > 1 {
 		return Request{}, Invalid("the query names version or list twice")
 	}
-	if query.Get("help") != "" {
-		return Request{}, Invalid("help is not supported: read docs/reference/vault-api.md")
+	// These parameters ask for other data, so they are unsafe to ignore.
+	for _, key := range []string{"help", "scan", "after", "read_snapshot_id"} {
+		if query.Get(key) != "" {
+			return Request{}, Invalid("the parameter %s is not supported: see docs/reference/vault-api.md", key)
+		}
 	}
 	verb := r.Method
 	if verb == http.MethodPut {
@@ -74,7 +72,7 @@ func checkHeaders(header http.Header) error {
 		for _, value := range values {
 			switch {
 			case key == "X-Vault-Namespace" && value != "":
-				return Errorf(http.StatusNotFound, "Hizo has no namespaces: unset VAULT_NAMESPACE")
+				return Invalid("Hizo has no namespaces: unset VAULT_NAMESPACE")
 			case key == "X-Vault-Wrap-Ttl" && value != "":
 				return Invalid("Hizo does not wrap responses: send the request without X-Vault-Wrap-TTL")
 			case strings.HasPrefix(key, "X-Vault-Inline-Auth-"):
@@ -83,36 +81,6 @@ func checkHeaders(header http.Header) error {
 		}
 	}
 	return nil
-}
-
-// KV splits a KV API path such as ml/data/db/main into the vault ("ml"), the kind of endpoint
-// ("data") and the secret's path ("db/main"). The kind is "data", "metadata", "delete", "undelete",
-// "destroy" or "config". The secret's path is empty only for "config", and when the whole vault is
-// listed.
-func (r Request) KV() (vault, kind, path string, err error) {
-	vault, rest, _ := strings.Cut(r.Path, "/")
-	kind, path, _ = strings.Cut(rest, "/")
-	switch {
-	case rest == "config", rest == "metadata" && r.Verb == MethodList:
-	case kind == "data", kind == "metadata", kind == "delete", kind == "undelete", kind == "destroy":
-		_, err = name.Path(path)
-	default:
-		return "", "", "", NoRoute()
-	}
-	if err == nil {
-		_, err = name.Vault(vault)
-	}
-	if err != nil {
-		return "", "", "", Invalid("%v", err)
-	}
-	return vault, kind, path, nil
-}
-
-// Mount returns the vault named in a request to MountsPath. It does not validate the name.
-func (r Request) Mount() (vault string, ok bool) {
-	rest, ok := strings.CutPrefix(r.Path, MountsPath)
-	vault, _, _ = strings.Cut(rest, "/")
-	return vault, ok
 }
 
 // Version returns the query parameter "version". 0 means the current version.

@@ -7,14 +7,16 @@ package wire
 
 import (
 	"bytes"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/google/uuid"
 )
 
 // Object is a JSON object in a response.
@@ -43,11 +45,20 @@ func Write(w http.ResponseWriter, a *Response) {
 		return
 	}
 	if a.RequestID == "" {
-		var b [16]byte
-		rand.Read(b[:])
-		a.RequestID = fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+		a.RequestID = uuid.NewString()
 	}
 	WriteBare(w, max(a.Status, http.StatusOK), a)
+}
+
+// WriteWithLegacyFields sends a response that contains the data twice: under "data", and at the top
+// level for older clients.
+func WriteWithLegacyFields(w http.ResponseWriter, data Object) {
+	resp := maps.Clone(data)
+	maps.Copy(resp, Object{
+		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data,
+		"wrap_info": nil, "warnings": nil, "auth": nil,
+	})
+	WriteBare(w, http.StatusOK, resp)
 }
 
 // WriteBare sends a JSON value without the envelope.
@@ -98,13 +109,19 @@ func Denied(why string) *Error {
 	return Errorf(http.StatusForbidden, "%s%s", prefix, strings.TrimPrefix(why, prefix))
 }
 
-// NotFound returns the 404 error for a secret, a version or a folder that does not exist.
+// NotFound returns the 404 error for a secret, a version or a folder that does not exist. No other
+// error may have this status: clients discard the message of a 404, and go on without the secret.
 func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
 
-// NoRoute returns the 404 error for a path that is not part of the API.
+// IsNotFound reports whether err is the error that NotFound returns.
+func IsNotFound(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Status == http.StatusNotFound
+}
+
+// NoRoute returns the 400 error for a path that is not part of the API.
 func NoRoute() *Error {
-	return Errorf(http.StatusNotFound,
-		"unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/reference/vault-api.md lists all paths")
+	return Invalid("unsupported path: docs/reference/vault-api.md lists all paths")
 }
 
 // WrongVerb returns the 405 error for a known path with an unsupported HTTP method.

@@ -84,7 +84,7 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 	mux.HandleFunc("GET /v1/values", s.list)
 	mux.HandleFunc("GET /v1/values/{name}", s.get)
 	s.routeSecrets(mux)
-	s.server = newServer(mux, log)
+	s.server = newServer(rejectVaultClients(mux), log)
 	go serve(s.server, newLimitListener(l, s.user, s.connections), log)
 	return s, nil
 }

@@ -19,6 +19,8 @@ import (
 type Secret struct {
 	secretfile.Secret
 	Path    string    // MOUNT/PATH
+	Mount   string    // MOUNT, with a trailing slash
+	Version uint32    // version number; 0 for version 1 of the KV engine
 	Created time.Time // creation time; zero for version 1 of the KV engine
 }
 
@@ -27,8 +29,9 @@ type Omission struct{ What, Why string }
 
 // Content is the result of Client.Read.
 type Content struct {
-	Secrets []Secret
-	Omitted []Omission
+	Namespace string // namespace that was read; empty for the root namespace
+	Secrets   []Secret
+	Omitted   []Omission
 }
 
 type mount struct {
@@ -55,7 +58,7 @@ type reading struct {
 // Content.Omitted also lists the non-KV secrets engines, policies and auth methods, which cannot be
 // copied.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
-	r := &reading{Client: c}
+	r := &reading{Client: c, Content: Content{Namespace: c.namespace}}
 	mounts, err := c.mounts(ctx)
 	if err != nil {
 		return nil, err
@@ -70,7 +73,9 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 		switch {
 		case !inside && below != "" && !strings.HasPrefix(path, below+"/"):
 		case m.Type == "kv" || m.Type == "generic":
-			err = r.tree(ctx, m, folder)
+			if err = r.tree(ctx, m, folder); err == nil && m.Options.Version == "2" {
+				err = r.settings(ctx, m)
+			}
 		case m.Type == "database":
 			r.omit("engine "+path, "set its roles up as leases or rotations")
 		case !slices.Contains([]string{
@@ -119,6 +124,24 @@ func (r *reading) tolerate(what string, err error) error {
 	return err
 }
 
+// settings adds a mount's settings to r.Omitted, unless they are Vault's defaults or the token is
+// not allowed to read them.
+func (r *reading) settings(ctx context.Context, m mount) error {
+	var config struct {
+		MaxVersions int    `json:"max_versions"`
+		CASRequired bool   `json:"cas_required"`
+		DeleteAfter string `json:"delete_version_after"`
+	}
+	err := r.get(ctx, m.path+"config", "", &config)
+	if errors.Is(err, errDenied) || errors.Is(err, errMissing) {
+		return nil
+	}
+	if config.MaxVersions != 0 || config.CASRequired || cmp.Or(config.DeleteAfter, "0s") != "0s" {
+		r.omit("settings of "+m.path, "Hizo has no max_versions, cas_required or delete_version_after")
+	}
+	return err
+}
+
 // tree reads a folder, and the secret of the same name if there is one.
 func (r *reading) tree(ctx context.Context, m mount, folder string) error {
 	if path := strings.TrimSuffix(folder, "/"); path != "" {
@@ -154,6 +177,7 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 	var v struct {
 		Data     json.RawMessage
 		Metadata struct {
+			Version  uint32
 			Created  time.Time         `json:"created_time"`
 			Deletion string            `json:"deletion_time"`
 			Custom   map[string]string `json:"custom_metadata"`
@@ -173,7 +197,7 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 		r.omit(path, err.Error())
 		return nil
 	}
-	r.Secrets = append(r.Secrets, Secret{content, path, v.Metadata.Created})
+	r.Secrets = append(r.Secrets, Secret{content, path, m.path, v.Metadata.Version, v.Metadata.Created})
 	if len(v.Metadata.Custom) > 0 {
 		r.omit("custom metadata of "+path, "only the fields are copied")
 	}

@@ -1,0 +1,177 @@
+// Package agentvault serves the read endpoints of HashiCorp Vault's HTTP API for `hizo agent`.
+package agentvault
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// Handler caches nothing and fetches every secret from the cluster, so each read is audited and a
+// revocation takes effect on the next read. It discards all request bodies, so a client's login
+// credentials are never forwarded.
+type Handler struct {
+	Secrets   hizov1.SecretServiceClient
+	Execution string // name of the run in the audit log
+	Log       *slog.Logger
+	// Admit returns a *wire.Error if the request's sender is not allowed to use the API.
+	Admit           func(*http.Request) error
+	Refresh         time.Duration // interval at which clients are told to reread a secret
+	DeniedAsMissing bool          // respond to a denied read with 404 instead of 403
+
+	mu          sync.Mutex
+	logged      map[string]bool // reasons that have been logged since loggedSince
+	loggedSince time.Time
+}
+
+// localToken is the placeholder token that every login returns. It grants no permission:
+// Handler.Admit decides access.
+const localToken = "hizo-agent"
+
+func (v *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	err := cmp.Or(v.Admit(r), dropBody(r))
+	if err != nil {
+		w.Header().Set("Connection", "close")
+	} else if err = v.serve(w, r); err == nil {
+		return
+	}
+	if err = vaultError(err); !wire.IsNotFound(err) {
+		v.logOnce(slog.LevelWarn, "rejected a request of a Vault client", err)
+	}
+	wire.WriteError(w, err)
+}
+
+// In each logInterval, at most maxLogged different reasons are logged, each once.
+const (
+	logInterval = 10 * time.Minute
+	maxLogged   = 100
+)
+
+// logOnce logs why a request has failed, because many clients go on without reporting the error. It
+// omits the request's URL, which can contain a token.
+func (v *Handler) logOnce(level slog.Level, message string, reason error) {
+	text := reason.Error()
+	v.mu.Lock()
+	if time.Since(v.loggedSince) > logInterval {
+		v.logged, v.loggedSince = map[string]bool{}, time.Now()
+	}
+	first := !v.logged[text] && len(v.logged) < maxLogged
+	if first {
+		v.logged[text] = true
+	}
+	v.mu.Unlock()
+	if first {
+		v.Log.LogAttrs(context.Background(), level, message, slog.String("reason", text))
+	}
+}
+
+// serve writes the response, or returns an error.
+func (v *Handler) serve(w http.ResponseWriter, r *http.Request) error {
+	req, err := wire.Parse(r)
+	switch {
+	case err != nil:
+		return err
+	case req.IsStatus():
+		wire.WriteStatus(w, req, wire.Status{Initialized: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
+		return nil
+	case req.Path == "sys/mounts" && req.Verb == http.MethodGet:
+		return v.mounts(r.Context(), w)
+	}
+	resp, err := v.respond(r, req)
+	if err == nil {
+		wire.Write(w, resp)
+	}
+	return err
+}
+
+const (
+	maxBody    = 64 << 10 // maximum size of a request body, in bytes
+	maxDropped = 32 << 20 // maximum number of body bytes that are read and discarded
+)
+
+// dropBody reads and discards the request body, because many clients do not read the response until
+// they have sent the whole body. The server's read timeout limits the wait.
+func dropBody(r *http.Request) error {
+	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
+	switch {
+	case n > maxBody:
+		return wire.Errorf(http.StatusRequestEntityTooLarge,
+			"the request has more than %d bytes, and hizo agent only reads: send changes to the cluster", maxBody)
+	case err != io.EOF:
+		return wire.Invalid("the body is incomplete, or its chunks are malformed: send the request again")
+	}
+	return nil
+}
+
+func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, error) {
+	now, post := time.Now(), req.Verb == http.MethodPost
+	token := wire.Token{
+		Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(),
+		Expires: now.Add(time.Hour).Unix(),
+	}
+	segments := strings.Split(req.Path, "/")
+	// A path that begins with "auth/" is either a login or a key/value (KV) request to a Hizo vault
+	// named "auth". Treat a POST as a login only if it is not a KV request.
+	_, _, _, notKV := req.KV()
+	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
+		return token.Auth(now), nil
+	}
+	if given := wire.TokenOf(r); given != "" {
+		token.Text = given
+	}
+	vault, path, asksMount := req.Mount()
+	switch {
+	case req.Path == "auth/token/lookup-self":
+		return token.Lookup(now), nil
+	case post && req.Path == "auth/token/renew-self":
+		return token.Auth(now), nil
+	case post && req.Path == "auth/token/revoke-self":
+		return nil, nil
+	case req.Verb != http.MethodGet && req.Verb != wire.MethodList:
+		return nil, wire.Denied("hizo agent only reads: send changes to the cluster")
+	case asksMount:
+		if _, err := name.Vault(vault); err != nil {
+			return nil, wire.Denied(err.Error())
+		}
+		// Mount information needs no permission check. Permissions are checked when the client goes
+		// on to read a secret.
+		return wire.MountLookup(vault, path, func() (bool, error) { return v.isSecret(r.Context(), vault, path) })
+	}
+	return v.kv(r.Context(), req)
+}
+
+// vaultError maps a cluster error to an HTTP status. All requests are reads, so clients can safely
+// retry.
+func vaultError(err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return err
+	}
+	switch e.Code {
+	case codes.NotFound:
+		return wire.NotFound()
+	case codes.PermissionDenied:
+		return wire.Denied(e.Message)
+	case codes.Unauthenticated:
+		return wire.Denied("the login of hizo agent is no longer valid: " + e.Message)
+	case codes.InvalidArgument:
+		return wire.Invalid("%s", e.Message)
+	case codes.ResourceExhausted:
+		return wire.Errorf(http.StatusTooManyRequests, "%s", e.Message)
+	}
+	return wire.Errorf(http.StatusServiceUnavailable, "%s", e.Message)
+}

@@ -1,0 +1,157 @@
+package agentvault
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"time"
+	"unicode/utf8"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// kv serves the reads of Vault's key/value secrets engine.
+func (v *Handler) kv(ctx context.Context, req wire.Request) (resp *wire.Response, err error) {
+	vault, kind, path, err := req.KV()
+	if err == nil {
+		resp, err = v.routeKV(ctx, req, kind, name.Resource{Vault: vault, Path: path})
+	}
+	hidden := v.DeniedAsMissing && client.IsReason(err, hizov1.ReasonPermissionDenied)
+	missingV1 := kind == wire.KindV1 && wire.IsNotFound(vaultError(err))
+	if !hidden && !missingV1 {
+		return resp, err
+	}
+	// Report a missing secret only if the workload has other secrets in the vault. Otherwise the
+	// path may belong to a secrets engine that Hizo does not have, such as database/creds/ROLE.
+	switch first, failed := v.nextInjectable(ctx, vault+"/"); {
+	case failed != nil:
+		return nil, failed
+	case first.GetVault() != vault:
+		return nil, wire.Denied("the agent's identity has no secret in a vault named " + vault +
+			", and Hizo has no secrets engine other than KV: grant a secret with `hizo pipeline env set`")
+	case hidden:
+		v.logOnce(slog.LevelInfo, "reported a denied read as missing (vault_api.denied_as_missing)", err)
+	}
+	return nil, wire.NotFound()
+}
+
+func (v *Handler) routeKV(
+	ctx context.Context, req wire.Request, kind string, secret name.Resource,
+) (*wire.Response, error) {
+	switch req.Verb + " " + kind {
+	case "GET config":
+		found, err := v.isSecret(ctx, secret.Vault, "config")
+		if found {
+			return nil, wire.AmbiguousConfig(secret.Vault)
+		}
+		return &wire.Response{Data: wire.Config()}, err
+	case "GET data", "GET " + wire.KindV1:
+		return v.read(ctx, req, kind, secret)
+	case "GET metadata":
+		known, err := v.describe(ctx, secret.Vault, secret.Path)
+		if err != nil {
+			return nil, err
+		}
+		return wire.Metadata(known.GetVersions())
+	case "LIST metadata", "LIST " + wire.KindV1:
+		return v.list(ctx, secret.Vault, secret.Path)
+	}
+	return nil, wire.WrongVerb()
+}
+
+func (v *Handler) read(
+	ctx context.Context, req wire.Request, kind string, secret name.Resource,
+) (*wire.Response, error) {
+	number, err := req.Version()
+	if err != nil {
+		return nil, err
+	}
+	got, err := inject.FetchWhole(ctx, v.Secrets, inject.WholeRequest{
+		Execution: v.Execution, Secret: secret, Version: number,
+	})
+	isGone := client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed)
+	if isGone && kind != wire.KindV1 {
+		// Ignore the error. Without the version metadata, the client gets a plain 404.
+		known, _ := v.describe(ctx, secret.Vault, secret.Path)
+		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
+			return gone, nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	a, err := wire.Secret(kind, got)
+	if err == nil {
+		a.LeaseDuration = int64(v.Refresh / time.Second)
+	}
+	return a, err
+}
+
+func (v *Handler) describe(ctx context.Context, vault, path string) (*hizov1.InjectResponse_Whole, error) {
+	got, err := v.Secrets.Inject(ctx, &hizov1.InjectRequest{
+		Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true},
+	})
+	return got.GetWhole(), err
+}
+
+// list returns the contents of a folder in a vault. If the agent's pipeline has secrets in the
+// vault, only those secrets are returned. Otherwise the result comes from the List RPC, which
+// requires the "list" permission.
+func (v *Handler) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
+	granted, err := v.describe(ctx, vault, "")
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
+		return nil, err
+	}
+	paths := granted.GetPaths()
+	for after, more := "", len(paths) == 0; more; {
+		page, err := v.Secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: folder, After: after})
+		if err != nil {
+			return nil, err
+		}
+		for _, item := range page.GetItems() {
+			paths, after = append(paths, item.GetPath()), item.GetPath()
+		}
+		more = page.GetMore()
+	}
+	return wire.Keys(folder, paths)
+}
+
+// mounts lists the vaults in which the agent can inject a secret.
+func (v *Handler) mounts(ctx context.Context, w http.ResponseWriter) error {
+	mounts := wire.Object{}
+	for after := ""; ; {
+		next, err := v.nextInjectable(ctx, after)
+		if err != nil {
+			return err
+		}
+		if next == nil {
+			wire.WriteWithLegacyFields(w, mounts)
+			return nil
+		}
+		mounts[next.GetVault()+"/"] = wire.Mount(next.GetVault())
+		after = next.GetVault() + "/" + string(utf8.MaxRune)
+	}
+}
+
+// nextInjectable returns the first secret after the position VAULT/PATH that the agent can inject,
+// or nil.
+func (v *Handler) nextInjectable(ctx context.Context, after string) (*hizov1.ListInjectableResponse_Secret, error) {
+	page, err := v.Secrets.ListInjectable(ctx, &hizov1.ListInjectableRequest{After: after, Limit: 1})
+	if len(page.GetSecrets()) == 0 {
+		return nil, err
+	}
+	return page.GetSecrets()[0], nil
+}
+
+// isSecret reports whether a secret exists, and the agent can inject it. Unlike a read, it leaves no
+// denial in the audit log. The path must be valid.
+func (v *Handler) isSecret(ctx context.Context, vault, path string) (bool, error) {
+	// Start just before the path: no valid path sorts between this position and the path itself.
+	last, size := utf8.DecodeLastRuneInString(path)
+	next, err := v.nextInjectable(ctx, vault+"/"+path[:len(path)-size]+string(last-1)+string(utf8.MaxRune))
+	return next.GetVault() == vault && next.GetPath() == path, err
+}

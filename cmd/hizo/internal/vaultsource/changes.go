@@ -1,0 +1,80 @@
+package vaultsource
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// This file predicts how Hizo will serve the requests of Vault's clients after an import.
+
+// Change is something that the clients of a namespace, a mount or a secret must do differently.
+type Change struct{ What, How string }
+
+// Changes is a list of changes without duplicates. The zero value is an empty list.
+type Changes struct {
+	List []Change
+	seen map[Change]bool
+}
+
+// Add adds a change, unless the list has it.
+func (c *Changes) Add(what, how string) {
+	if c.seen == nil {
+		c.seen = map[Change]bool{}
+	}
+	if change := (Change{what, how}); !c.seen[change] {
+		c.List, c.seen[change] = append(c.List, change), true
+	}
+}
+
+// AddSecret adds the changes for a secret that is copied to `to`, where it gets the given version
+// number.
+func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
+	if s.Version == 0 {
+		c.Add(s.Mount, "KV version 1 serves only reads and lists: write with version 2; "+
+			"templates and `vault kv` detect version 2, and find KEY at data.KEY")
+		if kind, _ := resolve(to.String()); kind != wire.KindV1 {
+			c.Add(s.Path, fmt.Sprintf("read it with KV version 2, at %s/data/%s", to.Vault, to.Path))
+		}
+		return
+	}
+	if s.Version != version {
+		c.Add(s.Mount, "version numbers differ from those in Vault: remove or update pinned versions and cas values")
+	}
+	vault, folder, _ := strings.Cut(s.Mount, "/")
+	if folder == "" || to.String() != s.Path {
+		return
+	}
+	if kind, _ := resolve(strings.TrimSuffix(s.Mount, "/")); kind == wire.KindV1 || kind == "config" {
+		c.Add(s.Mount, fmt.Sprintf("secrets keep their paths; for settings and in sys/mounts, the mount is %s", vault))
+	} else {
+		c.Add(s.Mount, fmt.Sprintf("use the mount %s, and put %s before each path", vault, folder))
+	}
+}
+
+// resolve returns the kind of endpoint and the secret (VAULT/PATH) that a read of an API path
+// reaches in Hizo. The kind is empty if Hizo rejects the path.
+func resolve(apiPath string) (kind, secret string) {
+	vault, kind, path, _ := wire.Request{Verb: http.MethodGet, Path: apiPath}.KV()
+	return kind, vault + "/" + path
+}
+
+// Shadowed returns the secrets that Hizo would serve to the clients of another secret, if both
+// kept their paths. It maps each one's path to the other secret's path. For example, a read of the
+// KV version 1 secret legacy/data/app is also a KV version 2 read of legacy/app.
+func (c *Content) Shadowed() map[string]string {
+	shadowed := map[string]string{}
+	for _, s := range c.Secrets {
+		apiPath := s.Path
+		if s.Version != 0 {
+			apiPath = s.Mount + "data/" + strings.TrimPrefix(s.Path, s.Mount)
+		}
+		if _, reached := resolve(apiPath); reached != s.Path {
+			shadowed[reached] = s.Path
+		}
+	}
+	return shadowed
+}
