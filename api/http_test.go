@@ -22,6 +22,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
@@ -313,6 +315,13 @@ func httpTakesGRPC(w web) {
 	if _, err := auth.WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonUnauthenticated {
 		w.t.Errorf("without a token: %v", err)
 	}
+	// buf curl 1.75.0 offers both protocols too. It asks for reflection, and keeps the stream open
+	// until it has a response (observed).
+	services, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(w.t.Context())
+	w.must(err)
+	if _, err := services.Recv(); status.Code(err) != codes.Unimplemented {
+		w.t.Errorf("reflection: %v", err)
+	}
 	only := &http.Transport{TLSClientConfig: w.tls(), Protocols: new(http.Protocols)}
 	only.Protocols.SetHTTP2(true)
 	resp, err := (&http.Client{Transport: only}).Post("https://"+w.addr()+whoPath, "application/json", nil)
@@ -357,7 +366,7 @@ func TestHTTPAtFollowers(t *testing.T) {
 					a.is(503, reasonAt, hizov1.ReasonNotLeader, "details.0.debug.metadata.leader_addr",
 						c.Addr(c.Leader().ID))
 				}
-				w.get("/v1/sys/health").is(404) // the Vault-compatible API is disabled
+				w.get("/v1/sys/health").is(400) // the Vault-compatible API is disabled
 			}
 			_, responses := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n",
 				2))

@@ -90,6 +90,7 @@ func TestWebPort(t *testing.T) {
 		"a cookie that the page does not pass": {"GET / HTTP/1.1\nCookie: __Host-hizo=" + token, rejected},
 		"too large":                            {"POST / HTTP/1.1\nContent-Length: 9000000", "413 nosniff"},
 		"a body that never comes":              {"POST / HTTP/1.1\nContent-Length: 9", "503 nosniff"},
+		"a Vault client":                       {"GET /v1/ml/data/db HTTP/1.1", "400 "},
 		"far away without TLS":                 {"GET / HTTP/1.1", "no response"},
 	} {
 		if got := send(strings.HasPrefix(name, "far"), test.request); got != test.want {

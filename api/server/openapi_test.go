@@ -48,6 +48,8 @@ type schema struct {
 	Ref        string `json:"$ref"`
 	Required   []string
 	Enum       []string
+	Format     string
+	Minimum    *int
 	Items      *schema
 	Properties map[string]*schema
 }
@@ -119,6 +121,24 @@ func TestEnumerationsAreComplete(t *testing.T) {
 		if slices.Sort(want); !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, want %v", field, got, want)
 		}
+	}
+}
+
+// schemathesis 4.32.5 sends negative numbers unless a schema has a minimum, whatever its format
+// says (observed). TestRequestMarks_Slow checks the other constraints.
+func TestUnsignedNumbersHaveAMinimum(t *testing.T) {
+	unsigned := 0
+	for message, m := range readJSON[document](t, must(os.ReadFile("openapi.json"))).Components.Schemas {
+		for name, field := range m.Properties {
+			if s := cmp.Or(field.Items, field); strings.HasPrefix(s.Format, "uint") {
+				if unsigned++; s.Minimum == nil || *s.Minimum != 0 {
+					t.Errorf("%s.%s has no minimum of 0", message, name)
+				}
+			}
+		}
+	}
+	if unsigned == 0 {
+		t.Error("no field is marked as unsigned")
 	}
 }
 

@@ -20,7 +20,7 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	alice.want(`PUT ml/data/noted {"data":{"k":"v"},"options":{"cas":0}}`, 200, `"version":1`)
 	alice.want(put+`{"a":"1","b":"2"}}`, 204)
 	alice.want(patch+`{"a":null,"c":"3"}}`, 204)
-	alice.want(`PUT ml/metadata/noted {"max_versions":5,"delete_version_after":"0s"}`, 204)
+	alice.want(`PUT ml/metadata/noted {"max_versions":0,"delete_version_after":"0s"}`, 204)
 	many := `{"0":""`
 	for n := range 62 { // exceeds the key limit only together with the two existing keys
 		many += fmt.Sprintf(`,"k%d":""`, n)
@@ -40,5 +40,5 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 		alice.want("GET ml/metadata/noted", 404, none)
 		alice.want(put+`{"a":"1"}}`, 204)
 	}
-	alice.want("PUT mistyped/metadata/noted {}", 404)
+	alice.want("PUT mistyped/metadata/noted {}", 400)
 }

@@ -20,7 +20,8 @@ func TestKV(t *testing.T) {
 		"values": testValues, "cas": testCAS, "patch": testPatch, "versions": testVersions, "purge": testPurge,
 		"list":   testList,
 		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata,
-		"capabilities": testCapabilities,
+		"capabilities": testCapabilities, "missing": testOnlySecretsAreMissing, "other mounts": testOtherMounts,
+		"settings": testSettingsAreReadBack,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
@@ -98,7 +99,7 @@ func testVersions(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET ml/metadata/v", 200, `"current_version":2`, `"delete_version_after":"0s"`,
 		`"versions":{"1":{"created_time":"2`)
 	alice.want("DELETE ml/data/absent", 204)
-	alice.want("DELETE mistyped/data/v", 404)
+	alice.want("DELETE mistyped/data/v", 400)
 }
 
 func testPurge(t *testing.T, c *apitest.Cluster, alice caller) {
@@ -143,20 +144,14 @@ func recorded(t *testing.T, c *apitest.Cluster, action, decision, reason string)
 	})
 }
 
-func testMounts(t *testing.T, c *apitest.Cluster, alice caller) {
+func testMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
+	c.Put("ml", "a/b", "k", "v")
 	for _, path := range []string{"ml", "ml/", "ml/a/b", "ml/data/a"} {
 		alice.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`, `"options":{"version":"2"}`, `"type":"kv"`)
 	}
 	alice.want("GET sys/internal/ui/mounts/absent/a", 403)
 	alice.want("GET sys/mounts", 200, `"data":{"ml/":{`, `,"ml/":{`)
-	alice.want("GET ml/config", 200, `"cas_required":false`)
-	alice.want(`POST ml/config {"max_versions":1,"delete_version_after":"0s","cas_required":null}`, 204)
-	if !recorded(t, c, "list", "allowed", "max_versions 1;") {
-		t.Error("the request for fewer versions is not audited")
-	}
-	for _, body := range []string{`{"max_versions":101}`, `{"cas_required":true}`, `{"delete_version_after":"1h"}`} {
-		alice.want("POST ml/config "+body, 400)
-	}
+	alice.want("GET sys/mounts", 200, `"uuid":"`) // required by vaultrs 0.8.0 (MountResponse)
 }
 
 func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
@@ -189,7 +184,7 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	alice.with("X-Vault-Wrap-TTL", "60").want("GET ml/data/db", 400)
 	alice.with("X-Vault-Inline-Auth-Path", "auth/jwt/login").want("GET ml/data/db", 400)
-	alice.with("X-Vault-Namespace", "other").want("GET ml/data/db", 404, "namespace")
+	alice.with("X-Vault-Namespace", "other").want("GET ml/data/db", 400, "namespace")
 	alice.with("X-Vault-Namespace", "").want("GET ml/data/db", 200)
 }
 
@@ -217,9 +212,7 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 			`PUT auth/userpass/login/alice {"password":["hunter2"]}`,
 			`PUT auth/userpass/login/%ff {"password":"hunter2"}`,
 			`PUT auth/jwt/login {"jwt":"hunter2"}`, `PUT auth/token/renew-self {"increment":"hunter2"}`,
-		},
-		404: {
-			"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}", "PUT auth/ci/gitlab/login {}",
+			"GET wrong", "GET sys/raw/a", "PUT auth/aws/login {}", "PUT auth/ci/gitlab/login {}",
 			"PUT auth/userpass/x/login/alice {}",
 		},
 		405: {
@@ -236,6 +229,7 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	alice.want("LIST wrong/metadata", 404, none)
 	alice.at(alice.addr+"/").want("GET sys/health", 400, "VAULT_ADDR")
+	alice.at(alice.addr+"/vault").want("GET ml/data/db", 400, "VAULT_ADDR")
 	plain := must(alice.client.Get("http://" + alice.addr + "/v1/sys/health"))
 	defer plain.Body.Close()
 	if plain.StatusCode != 400 {

@@ -11,6 +11,7 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	const ask = "POST sys/capabilities-self "
 	alice.want(ask+`{"path":"ml/data/a"}`, 200, `"capabilities":["create","delete","patch","read","update"]`)
 	alice.want(ask+`{"paths":["ml/metadata/","sys/raw"]}`, 200, `"data":{"ml/metadata/":["list"],"sys/raw":["deny"]}`)
+	alice.want(ask+`{"path":"ml/a"}`, 200, `"capabilities":["list","read"]`)
 	alice.want(ask+`{}`, 400)
 	alice.as("").want(ask+`{"path":"sys/raw"}`, 403)
 
@@ -19,7 +20,7 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	reader.want(ask+`{"paths":["ml/data/a","ml/metadata/a"]}`, 200,
 		`"data":{"ml/data/a":["deny"],"ml/metadata/a":["read"]}`)
 	for _, path := range []string{"ml", "ml/new", "ml/data/new"} {
-		reader.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`)
+		reader.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/`)
 	}
 	c.Vault("theirs")
 	reader.want("GET sys/internal/ui/mounts/theirs/new", 403)

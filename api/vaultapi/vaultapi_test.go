@@ -92,6 +92,9 @@ func (c caller) try(line string) reply {
 	if res.Header.Get("Content-Type") != "application/json" || res.Header.Get("Cache-Control") != "no-store" {
 		c.t.Errorf("%.80s: headers %v", line, res.Header)
 	}
+	if r.status == 404 && strings.Contains(r.text, `"errors":["`) {
+		c.t.Errorf("%.80s: clients do not show the message of a 404: %s", line, text)
+	}
 	if err := json.Unmarshal(text, &r); err != nil && r.status != 204 && verb != "HEAD" {
 		c.t.Errorf("%.80s: %v in %q", line, err, text)
 	}

@@ -22,6 +22,7 @@ for key in list(os.environ):
         del os.environ[key]
 os.environ["HOME"] = str(DIR)
 numbers = itertools.count()
+AGENT_LOGS = {}  # the file with each agent's log, by its URL
 
 
 class Process:
@@ -75,13 +76,15 @@ def store(secret, value):
     hizo(f"secret import {secret} - --no-pipeline", json.dumps(value))
 
 
-def agent(workload="train", **vault_api):
-    """Starts hizo agent and returns its URL."""
+def agent(workload="train", other=None, **vault_api):
+    """Starts hizo agent and returns its URL. `other` holds the other sections of its configuration."""
     base = DIR / str(next(numbers))
     hizo(f"workload secret-id {workload} --out {base}.id")
-    base.write_text(json.dumps({"vault_api": {"listen": "127.0.0.1:0", "refresh": "1s"} | vault_api}))
+    base.write_text(json.dumps({"vault_api": {"listen": "127.0.0.1:0", "refresh": "1s"} | vault_api} | (other or {})))
     p = Process("hizo", "agent", "--config", base, "--login-workload", workload, "--secret-id-file", f"{base}.id")
-    return "http://" + p.until(lambda: re.search(r"address=(\S+)\n", p.err.read_text()))[1]
+    url = "http://" + p.until(lambda: re.search(r"address=(\S+)\n", p.err.read_text()))[1]
+    AGENT_LOGS[url] = p.err
+    return url
 
 
 def leader():

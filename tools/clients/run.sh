@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Installs pinned clients into build/clients, and runs their tests. See README.md.
 #
-#   tools/clients/run.sh [hvac] [go] [node] [consul_template] [vault] [migration]
+#   tools/clients/run.sh [hvac] [go] [node] [java] [consul_template] [vault] [migration]
 set -euo pipefail
 cd "$(dirname "$0")"
-[ $# -gt 0 ] || set -- hvac go node consul_template vault migration
+[ $# -gt 0 ] || set -- hvac go node java consul_template vault migration
 root=$(cd ../.. && pwd)
 out=$root/build/clients
 mkdir -p "$out/bin"
 export PATH=$root/bin:$out/bin:$out/vault/bin:$PATH PYTHONPATH=$out/python NODE_PATH=$out/node_modules
+export CLASSPATH="$out/java:$out/java/*"
 
 ../install-deps.sh --require python3 python3-pip openssl
 if ! cmp -s requirements.txt "$out/python/requirements.txt"; then
@@ -25,6 +26,14 @@ for client in "$@"; do
       ../install-deps.sh --require npm
       cp package.json package-lock.json "$out/"
       (cd "$out" && npm ci --silent --ignore-scripts --no-audit) ;;
+    java)
+      command -v mvn >/dev/null || ../install-deps.sh --require default-jdk-headless maven
+      if ! cmp -s java/pom.xml "$out/java/pom.xml"; then
+        rm -rf "$out/java"
+        mvn -B -q -f java org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$out/java"
+        cp java/pom.xml "$out/java/"
+      fi
+      javac -d "$out/java" java/*.java ;;
     consul_template) GOBIN=$out/bin "${GO:-go}" install github.com/hashicorp/consul-template@v0.41.1 ;;
     vault | migration)
       [[ $(vault version 2>/dev/null) == "Vault v2.0.1"* ]] || micromamba create --quiet -y -p "$out/vault" -c conda-forge vault=2.0.1 ;;

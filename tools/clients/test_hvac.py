@@ -10,7 +10,7 @@ import hvac
 import requests
 from hvac.exceptions import Forbidden, InvalidPath, InvalidRequest
 
-from cluster import AGENT, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, fail_over, follower, hizo, leader, run, store
+from cluster import AGENT, AGENT_LOGS, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, dev, fail_over, follower, hizo, leader, run, store
 
 VALUE = {"text": "ü<\n", "digits": "5", "large.number": 2**62 + 1, "none": None, "empty": "", "PATH": {"a": [True, 1.5]}}
 
@@ -106,8 +106,9 @@ class AtServer(unittest.TestCase):
         self.assertRaises(InvalidPath, self.kv.list_secrets, "nothing")
 
     def test_configuration(self):
-        self.assertEqual(self.kv.configure(max_versions=1).status_code, 204)
-        self.assertFalse(self.kv.read_configuration()["data"]["cas_required"])
+        self.assertRaisesRegex(InvalidRequest, "max_versions", self.kv.configure)  # hvac 2.4.0 sends 10 by default
+        self.assertEqual(self.kv.configure(max_versions=0).status_code, 204)
+        self.assertEqual(self.kv.read_configuration()["data"]["max_versions"], 0)
 
     def test_clients_port_of_a_follower(self):
         kv = hvac.Client(NODES[leader() - 1], token=TOKEN, verify=CA).secrets.kv.v2
@@ -165,6 +166,51 @@ class AtAgent(unittest.TestCase):
         self.assertEqual(read(kv, "db/main", vault="ml")["data"]["port"], 5432)
         self.assertRaises(InvalidPath, read, kv, "missing", vault="ml")
         self.assertRaises(Forbidden, kv.create_or_update_secret, "db/main", {"a": "b"}, mount_point="ml")
+
+    def test_only_secrets_are_missing(self):
+        """hvac 2.4.0 turns every 404 into InvalidPath, or into None (Client.read), and so do the tools on top of it."""
+        for url in AGENT, agent(denied_as_missing=True):
+            for path in """v1/database/creds/ro v1/pki/cert/ca v1/cubbyhole/a v1/identity/entity/name/a@b v1/absent/data/a
+                    v1/Team_KV/data/a v1/ml/subkeys/db/main v1/ml/metadata/db?scan=true v1/sys/policies/acl v1/sys/mounts/ml/tune
+                    v1/auth/approle/role/a vault/v1/ml/data/db/main""".split():
+                for verb in "GET", "LIST":
+                    self.assertIn(requests.request(verb, f"{url}/{path}", headers=self.HEADER).status_code, (400, 403, 405), path)
+            self.assertRaisesRegex(InvalidRequest, "VAULT_NAMESPACE", hvac.Client(url, namespace="team").read, "ml/data/db/main")
+            # Airflow's hashicorp provider 4.8.4 asks for every variable, and Vault 2.0.1 responds with 404 (observed).
+            self.assertRaises(InvalidPath, read, hvac.Client(url).secrets.kv.v2, "variables/batch size", vault="ml")
+
+    def test_other_socket_is_not_an_empty_vault(self):
+        agent(other={"socket": {"path": "other.sock", "allow": [{"user": str(os.getuid()), "secrets": ["*"]}]}})
+        with socket.socket(socket.AF_UNIX) as s:
+            dev.until(lambda: s.connect_ex(str(DIR / "other.sock")) == 0)
+            s.sendall(b"GET /v1/ml/data/db/main HTTP/1.0\r\nX-Vault-Request: true\r\n\r\n")
+            self.assertRegex(s.makefile("rb").read(), rb"(?s)^HTTP/1.0 400 .*vault_api.socket")
+
+    def test_other_mounts(self):
+        """hvac 2.4.0 puts data/ after the whole mount_point, and nothing in between for KV version 1."""
+        for path in "db", "kv/db", "config":
+            store(f"group/{path}", {"path": path})
+            hizo(f"pipeline env set ml/train GROUP_{len(path)}=hizo://group/{path}#path")
+        self.assertEqual(read(self.kv, "db", vault="group/kv")["data"], {"path": "kv/db"})
+        self.assertEqual(self.kv.list_secrets("", "group/kv")["data"]["keys"], ["db"])
+        v1 = self.client.secrets.kv.v1
+        self.assertEqual(v1.read_secret("db", "group")["data"], {"path": "db"})
+        self.assertEqual(v1.list_secrets("", "group")["data"]["keys"], ["config", "db", "kv/"])
+        self.assertRaisesRegex(InvalidRequest, "group/data/config", v1.read_secret, "config", "group")
+        for path, mount in {"group/kv": "group/kv/", "group/kv/db": "group/", "group/d": "group/d/"}.items():
+            self.assertEqual(self.client.read("sys/internal/ui/mounts/" + path)["data"]["path"], mount)
+        self.assertLessEqual({"group/", "ml/"}, self.client.sys.list_mounted_secrets_engines()["data"].keys())
+
+    def test_reasons_are_logged_once(self):
+        """Spring Cloud Vault 5.1.0 starts without the secrets that it was denied, and logs no warning (observed)."""
+        url = agent(denied_as_missing=True)
+        for _ in range(3):
+            requests.get(url + "/v1/ml/data/db/main")
+            requests.get(url + "/v1/auth/token/lookup/hunter2", headers=self.HEADER)
+            requests.get(url + "/v1/ml/data/ungranted", headers=self.HEADER)
+        dev.until(lambda: "ml/ungranted" in AGENT_LOGS[url].read_text())
+        log = AGENT_LOGS[url].read_text()
+        self.assertEqual([log.count(text) for text in ("require_request_header", "unsupported path", "denied_as_missing", "hunter2")], [1, 1, 1, 0], log)
 
     def test_custom_metadata(self):
         person, custom = hvac.Client(follower(), token=TOKEN, verify=CA), {"owner": "ml"}

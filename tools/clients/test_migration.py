@@ -6,8 +6,9 @@ import time
 import unittest
 
 import hvac
+import requests
 
-from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, follower, hizo, run
+from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run
 
 PAGE = HERE / "../../docs/guides/migrate-from-vault.md"
 
@@ -59,6 +60,55 @@ class Migration(unittest.TestCase):
         if os.environ.get("RECORD"):
             PAGE.write_text(got)
         self.assertEqual(PAGE.read_text(), got)
+
+    def test_clients_get_the_same_or_are_told(self):
+        """Compares each read at Vault 2.0.1 with the same read at the server and at the agent. With
+        -mount, the CLI appends the path to whichever mount the lookup returns (command/kv_get.go)."""
+        paths = ["db", "db/main", "app/config", "config", "data/x", "metadata/y", "a/data/b", "x", "a@b"]
+        mounts = {"all/v1": 1, "all/v2": 2, "all/deep/er": 2, "all/metadata": 2, "old": 1, "new": 2, "Upper": 2}
+        for mount, version in mounts.items():
+            self.mount(mount) if version == 2 else self.vault.sys.enable_secrets_engine("kv", mount)
+            for path in paths:
+                value = {"name": f"{mount}/{path}", "list[0]": 1.5, "A:B": [None, True], "data": {"a": "ü"}}
+                self.vault.write_data(f"{mount}/{'data/' * (version - 1)}{path}", data={"data": value} if version == 2 else value)
+        self.vault.write_data("new/data/db", data={"data": {"name": "new/db"}})
+        self.vault.write_data("new/config", data={"max_versions": 3})
+        rows = re.findall(r"(?m)^(skip|change) +(?:clients of )?(.*?)  +(.*)", self.shell("hizo secret import --from vault"))
+        told = {what: note for _, what, note in rows}
+        for what, note in {
+            "old/": "write with version 2", "old/data/x": "at old/data/data/x", "old/config": "at old/data/config",
+            "old/x": "old/data/x would get it", "new/": "version numbers differ", "settings of new/": "max_versions",
+            "all/v2/": "the mount is all", "all/metadata/": "put metadata/ before", "Upper/db": 'import VAULT "Upper/"',
+            "new/a@b": 'import new/PATH "new/a@b"',
+        }.items():
+            self.assertIn(note, told.get(what, ""), rows)
+
+        hizo("secret set all/db name=-", "another secret")
+        hizo("workload create all")
+        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all", action == Hizo::Action::"inject", resource);')
+        hizo("policy put all @policy")
+        headers, same = {"X-Vault-Request": "true"}, 0
+        for url in self.env["HIZO_URL"], agent("all"):
+            for mount, version in mounts.items():
+                for path in paths:
+                    api_path = f"/v1/{mount}/{'data/' * (version - 1)}{path}"
+                    want = self.vault.adapter.get(api_path)["data"]
+                    got = requests.get(url + api_path, headers=headers | {"X-Vault-Token": TOKEN}, verify=CA)
+                    if f"{mount}/{path}" in told or mount == "all/metadata":
+                        self.assertNotEqual(got.status_code, 200, api_path)
+                        continue
+                    data, same = got.json().get("data"), same + 1
+                    self.assertEqual(*((d if version == 1 else d and d["data"]) for d in (data, want)), api_path)
+            for command, shows in {
+                "kv get -field=name -mount=all/v2 db": "all/v2/db", "kv get -field=name -mount=all/deep/er db/main": "all/deep/er/db/main",
+                "kv get -field=name all/v2/a/data/b": "all/v2/a/data/b", "kv list -mount=all/v2 db": "main",
+                "read -field=name old/db": "old/db", "kv get -mount=all/mistyped db": "No value found",
+            }.items():
+                self.assertIn(shows, self.shell(f"VAULT_ADDR={url} VAULT_CACERT={CA} VAULT_TOKEN={TOKEN} vault {command} || true"))
+        self.assertGreater(same, 60)
+
+        self.assertRegex(self.shell("hizo secret import upper Upper/ --from vault"), "clients of Upper/ +replace this prefix with upper/")
+        self.assertIn("unset VAULT_NAMESPACE", self.shell("VAULT_NAMESPACE=team hizo secret import new --from vault"))
 
     def test_what_can_not_be_copied_is_listed(self):
         value = {"large": 2**53, "none": None, "text": "ü\n", "object": {"$base64": "AA=="}}

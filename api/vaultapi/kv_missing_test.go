@@ -1,0 +1,73 @@
+package vaultapi_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/api/apitest"
+)
+
+// Clients discard the message of a 404: the Vault 2.0.1 CLI prints "No value found", and
+// pydantic-settings-vault 2.1.1 uses the field's default. So only a missing secret may get a 404.
+func testOnlySecretsAreMissing(t *testing.T, _ *apitest.Cluster, alice caller) {
+	for _, path := range strings.Fields(`database/creds/ro transit/keys/k transit/config pki/cert/ca cubbyhole/a
+		identity/entity/name/a@b absent/data/a absent/kv/metadata/a Team_KV/data/a ml/subkeys/a ml/kv/subkeys/a
+		ml/detailed-metadata/a ml/metadata/a?scan=true ml/data/a?read_snapshot_id=1 sys/policies/acl sys/auth
+		sys/mounts/ml/tune sys/internal/ui/mounts sys/leases/lookup/a auth/approle/role/a auth/token/accessors
+		auth/ldap/login/a`) {
+		for _, verb := range []string{"GET", "LIST", "PUT", "DELETE"} {
+			if r := alice.try(verb + " " + path + " {}"); r.status != 400 && r.status != 405 {
+				t.Errorf("%s %s: %d %s", verb, path, r.status, r.text)
+			}
+		}
+	}
+	// Airflow's hashicorp provider 4.8.4 asks for every variable, such as "batch size". Vault 2.0.1
+	// responds with 404 (observed).
+	for _, line := range []string{
+		"GET ml/data/variables/batch%20size", "GET ml/variables/a@b", "GET ml/metadata/-a", "LIST ml/metadata/a%20b",
+		"GET ml/absent", "LIST ml/absent", "GET ml/kv/data/absent",
+	} {
+		alice.want(line, 404, none)
+	}
+}
+
+// Clients of a KV version 1 mount, and of a mount with a slash, get the responses of Vault 2.0.1.
+func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
+	c.Vault("team")
+	c.Put("team", "db", "password", "other")
+	alice.want(`PUT team/kv/data/db {"data":{"password":"a","kafka.servers[0]":"k","A:B":1}}`, 200)
+	const data = `{"A:B":1,"kafka.servers[0]":"k","password":"a"}`
+	alice.want("GET team/kv/data/db", 200, `"data":{"data":`+data)
+	alice.want("GET team/kv/db", 200, `"data":`+data)
+	alice.want("LIST team/kv/metadata", 200, `{"keys":["db"]}`)
+	alice.want("LIST team/", 200, `{"keys":["db","kv/"]}`)
+	alice.want("GET sys/internal/ui/mounts/team/kv", 200, `"path":"team/kv/"`)
+	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/"`)
+	alice.want(`PUT team/kv/db {"password":"b"}`, 405, "version 2")
+	alice.want("DELETE team/kv/data/db", 204)
+	alice.want("GET team/kv/db", 404, none)
+
+	c.Put("team", "config", "password", "c")
+	alice.want("GET team/config", 400, "team/data/config")
+}
+
+// After each apply, Terraform's Vault provider 5.9.0 plans a change for a setting that it reads back
+// differently (observed with vault_kv_secret_backend_v2).
+func testSettingsAreReadBack(_ *testing.T, c *apitest.Cluster, alice caller) {
+	c.Put("ml", "settings", "k", "v")
+	alice = alice.with("Content-Type", "application/merge-patch+json")
+	for _, line := range []string{"POST ml/config", "POST ml/metadata/settings", "PATCH ml/metadata/settings"} {
+		for _, setting := range []string{`"max_versions":0`, `"cas_required":false`, `"delete_version_after":"0s"`} {
+			alice.want(line+" {"+setting+"}", 204)
+			alice.want("GET "+strings.Fields(line)[1], 200, setting)
+		}
+		for _, setting := range []string{
+			`"max_versions":1`, `"max_versions":10`, `"max_versions":100`, `"cas_required":true`,
+			`"delete_version_after":"1h"`, `"delete_version_after":"500ms"`, `"delete_version_after":60`,
+			`"metadata_cas_required":true`, `"password":"a KV version 1 write"`,
+		} {
+			alice.want(line+" {"+setting+"}", 400)
+		}
+	}
+	alice.want(`POST ml/config {"custom_metadata":{"a":"b"}}`, 400)
+}

@@ -1,0 +1,44 @@
+package wire
+
+import (
+	"net/http"
+	"path"
+	"strings"
+	"testing"
+)
+
+// The Vault 2.0.1 CLI looks up the path or the -mount flag, and then requests MOUNT/data/REST
+// (command/kv_get.go and kv_helpers.go). Every path must reach the secret that it names, whether or
+// not that secret exists. So must every folder that is used as -mount.
+func TestMountLookupLeadsToTheNamedSecret(t *testing.T) {
+	lookup := func(asked string, exists bool) string {
+		resp, _ := MountLookup("ml", asked, func() (bool, error) { return exists, nil })
+		return resp.Data.(Object)["path"].(string)
+	}
+	check := func(mount, rest, want string) {
+		t.Helper()
+		apiPath := path.Join(mount, "data", rest)
+		vault, kind, got, err := Request{Verb: http.MethodGet, Path: apiPath}.KV()
+		if vault != "ml" || kind != "data" || got != want || err != nil {
+			t.Errorf("%s reaches %s %s/%s (%v), want %s", apiPath, kind, vault, got, err, want)
+		}
+	}
+	segments := []string{"kv", "db", "data", "metadata", "config", "subkeys"}
+	paths := segments
+	for i := 0; strings.Count(paths[i], "/") < 2; i++ {
+		for _, segment := range segments {
+			paths = append(paths, paths[i]+"/"+segment)
+		}
+	}
+	for _, p := range paths {
+		for _, exists := range []bool{false, true} {
+			mount := lookup(p, exists)
+			check(mount, strings.TrimPrefix("ml/"+p+"/", mount), p)
+		}
+	}
+	for _, folder := range []string{"kv", "a/b/c", "config"} {
+		for _, p := range paths {
+			check(lookup(folder, false), p, folder+"/"+p)
+		}
+	}
+}
