@@ -8,7 +8,7 @@ import unittest
 import hvac
 import requests
 
-from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run
+from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run, store
 
 PAGE = HERE / "../../docs/guides/migrate-from-vault.md"
 
@@ -83,9 +83,9 @@ class Migration(unittest.TestCase):
         }.items():
             self.assertIn(note, told.get(what, ""), rows)
 
-        hizo("secret set all/db name=-", "another secret")
+        store("all/db", {"name": "another secret"})
         hizo("workload create all")
-        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all", action == Hizo::Action::"inject", resource);')
+        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource);')
         hizo("policy put all @policy")
         headers, same = {"X-Vault-Request": "true"}, 0
         for url in self.env["HIZO_URL"], agent("all"):
