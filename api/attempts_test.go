@@ -298,7 +298,14 @@ func TestRejectionsDoNotLookLikeOutages(t *testing.T) {
 	c := apitest.Start(t, opts)
 	c.Vault("ml")
 	train := c.Workload("train", "")
+	c.Put("ml", "db", "f", "x")
+	must(c.Engineer.Secrets().Destroy(t.Context(),
+		&hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db", Versions: []uint32{1}}))
 	full.Store(true)
+	_, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
+	if apitest.Reason(err) != hizov1.ReasonDestroyed {
+		t.Errorf("a destroyed version: %v", err)
+	}
 	for _, obstacle := range []string{"full disks", "rate limit"} {
 		_, err := train.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {

@@ -232,7 +232,7 @@ func TestRatesAndStreams(t *testing.T) {
 	}})
 	ctx := t.Context()
 	leader := c.Leader().ID
-	bob := c.User("bob")
+	bob, train := c.User("bob"), c.Workload("train", "")
 
 	t.Run("denials of one principal", func(t *testing.T) {
 		conn := hizov1.NewSecretServiceClient(dial(t, c, leader))
@@ -315,6 +315,12 @@ func TestRatesAndStreams(t *testing.T) {
 			t.Errorf("%v", reasons)
 		}
 		c.Await("the counts", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 40 })
+		// Beyond that limit, the holder of a revoked token still learns that it is revoked.
+		must(train.Auth().Logout(ctx, &hizov1.LogoutRequest{}))
+		_, err := conn.WhoAmI(bearer(ctx, train.Token), &hizov1.WhoAmIRequest{})
+		if reasonOf(err) != hizov1.ReasonUnauthenticated {
+			t.Errorf("a revoked token: %v", err)
+		}
 	})
 
 	t.Run("requests of one principal", func(t *testing.T) {

@@ -241,13 +241,18 @@ func expired(store *fsm.Store, now, end int64) bool {
 // rejectUnauthenticated counts a call without a valid token, and returns the error for the client.
 // It first confirms that this node is still the leader, because a deposed leader does not know the
 // tokens that the new leader has issued.
+//
+// The rate limit does not hide the rejection of a token that this node knows, because the token's
+// holder must discard its values, however much other traffic comes from its address.
 func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
-	if err := g.limiter.AllowUnauthenticated(o.addr); err != nil {
-		return err // no need to count the call here: the limiter counts its own rejections
+	limited := g.limiter.AllowUnauthenticated(o.addr) // the limiter counts its own rejections
+	if limited == nil {
+		g.throttle.count(countKey{
+			principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken,
+		}, o.addr)
+	} else if !o.hasToken || g.callers.get(o.token) == nil && g.node.Store().Index(fsm.ObjToken(o.token[:])) == 0 {
+		return limited
 	}
-	g.throttle.count(countKey{
-		principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken,
-	}, o.addr)
 	if err := g.confirmLead(ctx); err != nil {
 		return err
 	}

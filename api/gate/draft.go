@@ -27,28 +27,60 @@ type Draft struct {
 // NOT_FOUND, DELETED or DESTROYED. The caller must call Wipe when done.
 func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
-	head, ok := a.Store.Secret(ref.Vault, ref.Path)
-	if !ok {
-		return nil, apierror.NotFound("secret %s/%s not found: check the name, or create it with `hizo secret put`",
-			ref.Vault, ref.Path)
+	ref, err := a.findVersion(ref)
+	if err != nil {
+		return nil, err
 	}
-	ref.Version = cmp.Or(ref.Version, head.Current)
-	versions := a.Store.Versions(ref.Vault, ref.Path)
-	i := slices.IndexFunc(versions, func(v fsm.Version) bool { return v.Number == ref.Version })
 	data, ok := a.Store.VersionData(ref.Vault, ref.Path, ref.Version)
-	switch {
-	case i < 0 || versions[i].Stage == fsm.StagePending:
-		return nil, apierror.New(hizov1.ReasonNotFound)
-	case !ok:
+	if !ok {
 		return nil, apierror.New(hizov1.ReasonDestroyed)
-	case versions[i].Deleted != 0:
-		return nil, apierror.New(hizov1.ReasonDeleted)
 	}
 	value, err := envelope.OpenValue(a.Keys, a.binding(ref.Vault, ref.Path, ref.Version), envelope.Sealed(data.Data))
 	if err != nil {
 		return nil, err
 	}
 	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
+}
+
+// findVersion returns ref with the number of the version that it refers to. If that version can't
+// be read, the error has the reason NOT_FOUND, DELETED or DESTROYED.
+func (a *Attempt) findVersion(ref fsm.Ref) (fsm.Ref, error) {
+	head, ok := a.Store.Secret(ref.Vault, ref.Path)
+	if !ok {
+		return ref, apierror.NotFound("secret %s/%s not found: check the name, or create it with `hizo secret put`",
+			ref.Vault, ref.Path)
+	}
+	ref.Version = cmp.Or(ref.Version, head.Current)
+	versions := a.Store.Versions(ref.Vault, ref.Path)
+	switch i := slices.IndexFunc(versions, func(v fsm.Version) bool { return v.Number == ref.Version }); {
+	case i < 0 || versions[i].Stage == fsm.StagePending:
+		return ref, apierror.New(hizov1.ReasonNotFound)
+	case versions[i].Stage == fsm.StageDestroyed:
+		return ref, apierror.New(hizov1.ReasonDestroyed)
+	case versions[i].Deleted != 0:
+		return ref, apierror.New(hizov1.ReasonDeleted)
+	}
+	return ref, nil
+}
+
+// findReleased returns the error of findVersion for the first version that a command would release
+// but can't. The state machine usually finds that out, unless the command can't be committed.
+func (a *Attempt) findReleased(body fsm.Body) error {
+	var refs []fsm.Ref
+	switch b := body.(type) {
+	case *fsm.ReadVersions:
+		refs = b.Refs
+	case *fsm.Injection:
+		refs = b.Refs
+	case *fsm.Delivery:
+		refs = b.Injection.Refs
+	}
+	for _, ref := range refs {
+		if _, err := a.findVersion(ref); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // IsFieldName reports whether the secret is known to have the named field, in the given version or

@@ -371,6 +371,12 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		defer done()
 	}
 	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })
+	if errors.Is(err, cluster.ErrDiskFull) {
+		// Destroying a version frees space, so it works with full disks, and its holders must notice.
+		if gone := a.findReleased(cmd.Body); gone != nil {
+			return nil, g.fail(ctx, c, a, verdicts, gone)
+		}
+	}
 	if err != nil {
 		g.countAbandoned(ctx, a, err)
 		return nil, err
@@ -551,8 +557,14 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
 	if g.node.IsLeader() && !g.node.TermBegun() {
 		return apierror.New(hizov1.ReasonBehind)
 	}
-	index, err := g.leaderPosition.since(arrived, g.node)
-	wait, cancel = context.WithTimeout(ctx, followerLag)
+	return g.awaitLeaderPosition(ctx, a, arrived)
+}
+
+// awaitLeaderPosition waits until this follower has applied all that the leader had at the given
+// time. It returns BEHIND if that takes too long.
+func (g *Gate) awaitLeaderPosition(ctx context.Context, a *Attempt, at time.Time) error {
+	index, err := g.leaderPosition.since(at, g.node)
+	wait, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
 	if err != nil || a.Store.WaitApplied(wait, index) != nil {
 		return apierror.New(hizov1.ReasonBehind)
@@ -560,8 +572,23 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
 	return nil
 }
 
-// leaderPosition shares requests for the leader's applied index among calls. Each call has already
-// waited for followerLag, so any number of calls cause at most one request in that time.
+// confirmDecision checks that an attempt has seen current state, where no committed command checks
+// that. It returns ErrSuperseded if the state has changed.
+func (g *Gate) confirmDecision(ctx context.Context, a *Attempt) (err error) {
+	if g.node.IsLeader() {
+		err = g.node.VerifyLeader(ctx)
+	} else {
+		err = g.awaitLeaderPosition(ctx, a, time.Now())
+	}
+	if err == nil && !isCurrent(a.Store, a.readSet()) {
+		g.evictCaller(a)
+		return ErrSuperseded
+	}
+	return err
+}
+
+// leaderPosition shares requests for the leader's applied index among calls, so that at most one
+// request is in progress.
 type leaderPosition struct {
 	mu    sync.Mutex
 	asked time.Time // when the last request began

@@ -198,7 +198,7 @@ func (g *Gate) recordRejection(
 ) error {
 	if a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects)) != nil {
 		g.throttle.countRateLimited(a, decision)
-		return nil
+		return g.confirmDecision(ctx, a)
 	}
 	audits, err := build()
 	if err != nil {
@@ -211,7 +211,7 @@ func (g *Gate) recordRejection(
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision,
 		detail: "rejected while the disks were full",
 	}, a.origin.addr, subjectNames(a.Subjects)...)
-	return nil
+	return g.confirmDecision(ctx, a)
 }
 
 // drain returns the pending counts, including those of the rate limiter, and resets them.

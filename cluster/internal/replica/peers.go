@@ -118,6 +118,9 @@ func (u failingConn) NewStream(
 	return nil, u.err
 }
 
+// codeDiskFull stands for ErrDiskFull between nodes. No other error uses this code.
+const codeDiskFull = codes.DataLoss
+
 // ToStatusError converts an error to a gRPC status. FromStatusError reverses that on the calling
 // node.
 func ToStatusError(err error) error {
@@ -142,6 +145,8 @@ func ToStatusError(err error) error {
 		code = codes.Unavailable
 	case errors.Is(err, ErrOverloaded):
 		code = codes.ResourceExhausted
+	case errors.Is(err, ErrDiskFull):
+		code = codeDiskFull
 	case errors.Is(err, ErrJoinToken):
 		code = codes.Unauthenticated
 	case errors.Is(err, ErrTooOld):
@@ -172,6 +177,8 @@ func FromStatusError(err error) error {
 		return &UnknownOutcomeError{Err: errors.New(text)}
 	case codes.ResourceExhausted:
 		return &RemoteError{text, ErrOverloaded}
+	case codeDiskFull:
+		return &RemoteError{text, ErrDiskFull}
 	case codes.Unauthenticated:
 		return &RemoteError{text, ErrJoinToken}
 	case codes.OutOfRange:

@@ -30,8 +30,8 @@ type Cluster struct {
 
 	// These fields hold the results of the last Fetch. Only the goroutine that calls Fetch may
 	// access them.
-	have    map[string]uint32   // fetched version of each secret, except where the reference pins a version
-	pinned  map[string][]uint32 // the versions that references pin, by secret
+	have    map[string]uint32 // fetched version of each secret, except where the reference pins a version
+	pinned  map[string]bool   // secrets of the references that pin a version
 	leased  bool
 	offline time.Duration
 	fetched bool // whether the cluster has ever returned the values
@@ -106,7 +106,7 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 			set.Wipe()
 		}
 	}()
-	c.have, c.pinned, c.leased = map[string]uint32{}, map[string][]uint32{}, false
+	c.have, c.pinned, c.leased = map[string]uint32{}, map[string]bool{}, false
 	request, at := c.job.request()
 	got := &inject.Values{}
 	var err error
@@ -218,7 +218,7 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	if ref.Version == 0 {
 		c.have[ref.Resource.String()] = version
 	} else {
-		c.pinned[ref.Resource.String()] = append(c.pinned[ref.Resource.String()], version)
+		c.pinned[ref.Resource.String()] = true
 	}
 }
 

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/api/hizov1"
 )
 
 // watchSecrets is the maximum number of secrets in one watch.
@@ -71,12 +69,6 @@ func (c *Cluster) Await(ctx context.Context) error {
 			case t.err != nil:
 				c.stopWatching()
 				return t.err
-			case c.removesValue(t):
-				// This is a denial, because the fetch that would confirm it fails if the disks are full.
-				return &client.Error{
-					Reason:  hizov1.ReasonDeleted,
-					Message: fmt.Sprintf("version %d of %s/%s was %s", t.Version, t.Vault, t.Path, t.Kind),
-				}
 			case c.affectsValues(t):
 				return nil
 			}
@@ -114,13 +106,6 @@ func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.Wa
 	}
 }
 
-// removesValue reports whether a change deletes or destroys a version that the job uses.
-func (c *Cluster) removesValue(t watchEvent) bool {
-	secret := t.Vault + "/" + t.Path
-	return (t.Kind == client.ChangeDeleted || t.Kind == client.ChangeDestroyed) &&
-		(t.Version == c.have[secret] || slices.Contains(c.pinned[secret], t.Version))
-}
-
 // affectsValues reports whether the values may differ after a change.
 func (c *Cluster) affectsValues(t watchEvent) bool {
 	have, ours := c.have[t.Vault+"/"+t.Path]
@@ -131,14 +116,14 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 		}
 		for _, secret := range t.secrets {
 			// A position has only the current version, so a pinned one may be gone.
-			if t.Current[secret] != c.have[secret] || c.pinned[secret] != nil {
+			if t.Current[secret] != c.have[secret] || c.pinned[secret] {
 				return true
 			}
 		}
 	case client.ChangePut, client.ChangePromoted:
 		return ours && t.Version != have
 	case client.ChangeDeleted, client.ChangeUndeleted, client.ChangeDestroyed:
-		return ours || c.pinned[t.Vault+"/"+t.Path] != nil
+		return ours || c.pinned[t.Vault+"/"+t.Path]
 	case client.ChangePipeline:
 		return true
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -46,41 +45,6 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 		}
 		if consumers := c.Leader().Store().Consumers("ml", "db"); len(consumers) != 1 || consumers[0].Version != 2 {
 			t.Errorf("consumers: %+v", consumers)
-		}
-		if err := src.Close(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
-// With full disks no fetch succeeds or fails for its real reason, so the watch must tell.
-func TestDestroyedVersionIsADenial(t *testing.T) {
-	c := apitest.StartAny(t, apitest.Options{})
-	c.Vault("ml")
-	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
-	for _, path := range []string{"current", "pinned"} {
-		job := values.Job{Execution: "test"}
-		for i, pin := range []string{"current", "pinned"} {
-			c.Put("ml", path+"/"+pin, "password", "first")
-			job.Wants = append(job.Wants, values.Want{Name: pin, Ref: &name.Reference{
-				Resource: name.Resource{Vault: "ml", Path: path + "/" + pin}, Field: "password", Version: uint64(i),
-			}})
-		}
-		src := values.NewCluster(job, train.Client, t.Logf)
-		if _, err := src.Fetch(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		for range 2 { // the watches of the pipeline and of the secrets each begin with a position
-			if err := src.Await(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if _, err := c.Engineer.Secrets().Destroy(t.Context(),
-			&hizov1.ChangeVersionsRequest{Vault: "ml", Path: path + "/" + path, Versions: []uint32{1}}); err != nil {
-			t.Fatal(err)
-		}
-		if err := src.Await(t.Context()); !values.IsDenial(err) {
-			t.Errorf("%s: %v", path, err)
 		}
 		if err := src.Close(t.Context()); err != nil {
 			t.Fatal(err)
