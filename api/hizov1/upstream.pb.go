@@ -568,13 +568,15 @@ func (x *ReleaseUpstreamResponse) GetAuditSequence() uint64 {
 }
 
 type UpstreamRelease struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Upstream      *Upstream              `protobuf:"bytes,1,opt,name=upstream,proto3" json:"upstream,omitempty"`
-	Version       uint32                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`                                                                        // version of the secret; 0 if the upstream has no secret
-	Fields        map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // only those fields of the secret that the upstream uses
-	Disconnects   bool                   `protobuf:"varint,4,opt,name=disconnects,proto3" json:"disconnects,omitempty"`                                                                // true if rotating the secret terminates the sessions that use the old value
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Upstream *Upstream              `protobuf:"bytes,1,opt,name=upstream,proto3" json:"upstream,omitempty"`
+	Version  uint32                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`                                                                        // version of the secret; 0 if the upstream has no secret
+	Fields   map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // only those fields of the secret that the upstream uses
+	// Time until the rotation in progress terminates the sessions that use an older version, in ms.
+	// Unset if no rotation will terminate them.
+	OldSessionsEndMs *int64 `protobuf:"varint,4,opt,name=old_sessions_end_ms,json=oldSessionsEndMs,proto3,oneof" json:"old_sessions_end_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *UpstreamRelease) Reset() {
@@ -628,11 +630,11 @@ func (x *UpstreamRelease) GetFields() map[string][]byte {
 	return nil
 }
 
-func (x *UpstreamRelease) GetDisconnects() bool {
-	if x != nil {
-		return x.Disconnects
+func (x *UpstreamRelease) GetOldSessionsEndMs() int64 {
+	if x != nil && x.OldSessionsEndMs != nil {
+		return *x.OldSessionsEndMs
 	}
-	return false
+	return 0
 }
 
 type UpstreamState struct {
@@ -925,15 +927,16 @@ const file_hizov1_upstream_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06sealed\x18\x03 \x01(\fR\x06sealed\x12%\n" +
-	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\"\xf5\x01\n" +
+	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\"\x9f\x02\n" +
 	"\x0fUpstreamRelease\x12-\n" +
 	"\bupstream\x18\x01 \x01(\v2\x11.hizo.v1.UpstreamR\bupstream\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12<\n" +
-	"\x06fields\x18\x03 \x03(\v2$.hizo.v1.UpstreamRelease.FieldsEntryR\x06fields\x12 \n" +
-	"\vdisconnects\x18\x04 \x01(\bR\vdisconnects\x1a9\n" +
+	"\x06fields\x18\x03 \x03(\v2$.hizo.v1.UpstreamRelease.FieldsEntryR\x06fields\x122\n" +
+	"\x13old_sessions_end_ms\x18\x04 \x01(\x03H\x00R\x10oldSessionsEndMs\x88\x01\x01\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"E\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01B\x16\n" +
+	"\x14_old_sessions_end_ms\"E\n" +
 	"\rUpstreamState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\"l\n" +
@@ -1023,6 +1026,7 @@ func file_hizov1_upstream_proto_init() {
 		return
 	}
 	file_hizov1_upstream_proto_msgTypes[4].OneofWrappers = []any{}
+	file_hizov1_upstream_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

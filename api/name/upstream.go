@@ -1,7 +1,9 @@
 package name
 
 import (
-	"slices"
+	"cmp"
+	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -34,47 +36,65 @@ func ParseUpstream(s string) (Upstream, error) {
 // The fields of a reference to an upstream. They describe the local listener of the credential
 // proxy, never the upstream server or its credential.
 const (
-	ConnectURL    = "url"
-	ConnectHost   = "host"
-	ConnectPort   = "port"
-	ConnectSocket = "socket"
-	ConnectPass   = "pass"
+	ConnectURL       = "url" // URL of the loopback port, which includes the pass
+	ConnectHost      = "host"
+	ConnectPort      = "port"
+	ConnectPass      = "pass"
+	ConnectSocket    = "socket"     // path of the Unix socket, or its directory for PostgreSQL
+	ConnectSocketURL = "socket_url" // PostgreSQL only: URL of the Unix socket
+	ConnectJDBC      = "jdbc"       // PostgreSQL only: URL for pgjdbc
+	ConnectBasicURL  = "basic_url"  // HTTP only: URL with the pass as its password
+	// ConnectDriverPrefix and a driver's name select a PostgreSQL URL for SQLAlchemy.
+	ConnectDriverPrefix = "postgresql+"
 )
 
+var connectField = regexp.MustCompile(
+	`^((url|host|port|pass|jdbc|basic_url|postgresql\+[a-z0-9_]{1,32})(:[1-9][0-9]*)?|socket|socket_url)$`)
+
 // ConnectReference tells a job how to reach the credential proxy for an upstream:
-// hizo-connect://VAULT/NAME[#FIELD].
+// hizo-connect://VAULT/NAME[#FIELD[:PORT]].
 type ConnectReference struct {
 	Upstream
 	Field string // never empty
+	Port  uint16 // loopback port on which the proxy must listen; 0 for any free port
 }
 
 // String returns the reference as text, omitting the field if it is the default.
 func (r ConnectReference) String() string {
-	return strings.TrimSuffix(ConnectScheme+r.Upstream.String()+"#"+r.Field, "#"+ConnectURL)
+	text := ConnectScheme + r.Upstream.String() + "#" + r.Field
+	if r.Port != 0 {
+		return text + ":" + strconv.Itoa(int(r.Port))
+	}
+	return strings.TrimSuffix(text, "#"+ConnectURL)
 }
 
 // IsConnectReference reports whether a text begins like a reference to an upstream. The text may
 // still be invalid.
 func IsConnectReference(s string) bool { return strings.HasPrefix(s, ConnectScheme) }
 
-// ParseConnectReference parses hizo-connect://VAULT/NAME[#FIELD]. The default field is ConnectURL.
+// ParseConnectReference parses hizo-connect://VAULT/NAME[#FIELD[:PORT]]. The default field is
+// ConnectURL. The fields of the Unix socket take no port.
 func ParseConnectReference(s string) (ConnectReference, error) {
 	rest, ok := strings.CutPrefix(s, ConnectScheme)
 	where, field, named := strings.Cut(rest, "#")
 	if !named {
 		field = ConnectURL
 	}
-	if !ok || !slices.Contains([]string{ConnectURL, ConnectHost, ConnectPort, ConnectSocket, ConnectPass}, field) {
+	ok = ok && connectField.MatchString(field)
+	field, digits, _ := strings.Cut(field, ":")
+	port, err := strconv.ParseUint(cmp.Or(digits, "0"), 10, 16)
+	if !ok || err != nil {
 		return ConnectReference{}, &Error{
 			What: "reference", Input: s,
-			Reason: "must be hizo-connect://VAULT/NAME, alone or with #url, #host, #port, #socket or #pass",
+			Reason: "must be hizo-connect://VAULT/NAME, alone or with #socket, #socket_url, #FIELD or #FIELD:PORT, " +
+				"where FIELD is url, host, port, pass, jdbc, postgresql+DRIVER or basic_url",
 		}
 	}
 	upstream, err := ParseUpstream(where)
 	if err != nil {
 		return ConnectReference{}, err
 	}
-	return ConnectReference{Upstream: upstream, Field: field}, nil
+	return ConnectReference{Upstream: upstream, Field: field, Port: uint16(port)}, nil
 }
 
 var errComposedConnect = &Error{

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -70,22 +69,6 @@ func (*postgres) Fields() []string {
 }
 func (*postgres) Local() Local { return Local{Socket: ".s.PGSQL.5432"} }
 
-func (p *postgres) URL(e Endpoint) string {
-	u := url.URL{Scheme: "postgresql", Path: "/" + p.databases[0]}
-	if e.Pass != "" {
-		u.User = url.UserPassword("hizo", e.Pass)
-	}
-	if e.Dir == "" {
-		u.Host, u.RawQuery = e.Address, "sslmode=disable"
-		// For a Unix socket, encode spaces as %20, because libpq does not decode "+". Set the port
-		// explicitly, or libpq would use PGPORT.
-	} else {
-		u.RawQuery = "host=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir)) +
-			"&port=5432"
-	}
-	return u.String()
-}
-
 func (p *postgres) Serve(ctx context.Context, conn net.Conn, job Job) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
@@ -143,6 +126,9 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 			return err
 		}
 		s.relayTraffic(ctx, conn, c.Drain, p.idleAfter)
+		if s.retired && c.Drained != nil {
+			c.Drained()
+		}
 		return nil
 	})
 }
@@ -203,7 +189,7 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 		b, err := pgPacket(conn, 4)
 		if err == io.EOF && code == pgSSLRequest {
 			return 0, nil,
-				errors.New("the client disconnected after it requested TLS: use sslmode=disable and no channel_binding=require, the broker encrypts the connection to the server")
+				errors.New("the client disconnected after it requested TLS: add ?sslmode=disable to its URL and use no channel_binding=require, the broker encrypts the connection to the server")
 		} else if err != nil {
 			return 0, nil, err
 		}
@@ -252,6 +238,9 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 		return nil, err
 	}
 	delete(params, "user")
+	for _, o := range pgOverrides("") {
+		delete(params, o.parameter) // asyncpg and pgx send the URL parameters that they do not know
+	}
 	params["database"] = cmp.Or(params["database"], p.databases[0])
 	if !slices.Contains(p.databases, params["database"]) {
 		return nil, pgError{"42501", "the upstream allows only these databases: " + strings.Join(p.databases, ", ")}

@@ -75,7 +75,7 @@ func postgresSubject(t *testing.T) subject {
 		echo: func(ctx context.Context, url, text string) (string, error) { return ask(ctx, url, "SELECT '"+text+"'") },
 		hang: func(t *testing.T, url string) func() error { return longQuery(t, db, connect(t, url)) },
 		outside: func(ctx context.Context, url string) error {
-			_, err := ask(ctx, strings.Replace(url, "/postgres?", "/template1?", 1), "SELECT 1")
+			_, err := ask(ctx, strings.Replace(url, "/postgres", "/template1", 1), "SELECT 1")
 			return err
 		},
 	}
@@ -113,14 +113,34 @@ func TestPostgres(t *testing.T) {
 		listen(t, "unix", filepath.Join(dir, p.Local().Socket), func(conn net.Conn) {
 			p.Serve(t.Context(), tapped{conn, b}, Job{Label: "hizo run-8", Source: b})
 		})
-		cmd := exec.Command("psql", "-XAt", p.URL(Endpoint{Dir: dir}), "-c", "CREATE TEMP TABLE n (i int)", "-c",
-			"COPY n FROM STDIN", "-c", "SELECT user, sum(i) FROM n")
+		cmd := exec.Command("psql", "-XAt", p.OtherURL("socket_url", Endpoint{Dir: dir}),
+			"-c", "CREATE TEMP TABLE n (i int)", "-c", "COPY n FROM STDIN", "-c", "SELECT user, sum(i) FROM n")
 		cmd.Env, cmd.Stdin = append(os.Environ(), "PGPORT=1", "PGUSER=postgres",
 			"PGSSLMODE=require"), strings.NewReader(strings.Repeat("2\n", 100_000))
 		out, err := cmd.CombinedOutput()
 		says(t, string(out), "job|200000")
 		must(t, err)
 		says(t, db.Log(t), "job@postgres hizo run-8 psql")
+	})
+	// libpq takes each setting that a URL lacks from the environment (PostgreSQL 18 manual,
+	// "Environment Variables"). asyncpg 0.32 and pgx 5 send unknown URL parameters to the server.
+	t.Run("the URL overrides inherited settings", func(t *testing.T) {
+		env := map[string]string{
+			"PGSSLMODE": "verify-full", "PGCHANNELBINDING": "require", "PGGSSENCMODE": "require",
+			"PGHOSTADDR": "127.0.0.2", "PGHOST": "a.test", "PGPORT": "1", "PGUSER": "postgres", "PGPASSWORD": "x",
+		}
+		url := p.URL(Endpoint{
+			Address: startBroker(t, p, valid).address, Pass: pass, Getenv: func(name string) string { return env[name] },
+		})
+		_, err := ask(t.Context(), url, "SELECT 1")
+		must(t, err)
+		cmd := exec.Command("psql", "-XAtw", url, "-c", "SELECT user")
+		cmd.Env = os.Environ()
+		for name, value := range env {
+			cmd.Env = append(cmd.Env, name+"="+value)
+		}
+		out, _ := cmd.CombinedOutput()
+		equal(t, "output", string(out), "job\n")
 	})
 	t.Run("a query sent ahead waits for the second login", func(t *testing.T) {
 		b := startBroker(t, p, login("job", "stale"), valid)
@@ -140,7 +160,7 @@ func TestPostgres(t *testing.T) {
 		}
 	})
 	t.Run("a newer client is told the version", func(t *testing.T) {
-		url := startBroker(t, p, valid).url + "&max_protocol_version=3.2&search_path=mine"
+		url := startBroker(t, p, valid).url + "?max_protocol_version=3.2&search_path=mine"
 		got, err := ask(t.Context(), url, "SHOW search_path")
 		must(t, err)
 		equal(t, "search_path", got, "mine")
@@ -228,7 +248,7 @@ func TestPostgres(t *testing.T) {
 			says(t, got, want)
 		}
 		replica := connect(t, startBroker(t, build(t, "postgresql", db.Config(), "replication", "yes"),
-			login("mighty", "x")).url+"&replication=database")
+			login("mighty", "x")).url+"?replication=database")
 		must(t, replica.Exec(t.Context(), "IDENTIFY_SYSTEM").Close())
 	})
 }

@@ -30,8 +30,11 @@ type Protocol interface {
 	Fields() []string
 	// Local returns what the protocol's standard clients require of the proxy's listener.
 	Local() Local
-	// URL returns the URL by which standard clients reach a listener.
+	// URL returns the URL by which standard clients reach a TCP listener.
 	URL(Endpoint) string
+	// OtherURL returns the URL that a field such as name.ConnectJDBC selects, or "" if the protocol
+	// has no such field.
+	OtherURL(field string, e Endpoint) string
 	// Serve serves one connection from a job until either side closes it or ctx is done. When Serve
 	// returns, conn is closed and all credentials are released. The error says why the job was not
 	// served, and never contains a credential.
@@ -50,8 +53,10 @@ type Local struct {
 // Endpoint is an address on which the proxy listens for jobs.
 type Endpoint struct {
 	Dir     string // directory that contains Local.Socket; empty for TCP
-	Address string // HOST:PORT
+	Address string // HOST:PORT, or the path of a Unix socket
 	Pass    string // the job's per-run password; empty if the listener requires none
+	// Getenv reads the environment that the job inherits. It may be nil.
+	Getenv func(string) string
 }
 
 // Job describes the client that opened a connection to the proxy.
@@ -82,6 +87,7 @@ type Credential struct {
 	Version uint32
 	Drain   <-chan struct{} // closing this channel terminates the session as soon as it is idle; may be nil
 	End     <-chan struct{} // closing this channel terminates the session immediately; may be nil
+	Drained func()          // called after Drain has terminated the session; may be nil
 	Release func()          // called exactly once, when the credential is no longer in use
 }
 

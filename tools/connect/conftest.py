@@ -8,7 +8,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from psycopg.conninfo import conninfo_to_dict
 
 from fixtures import HOST, Certificate, Postgres, Run, pipeline
 from harness import BIN, Cluster
@@ -51,6 +50,7 @@ def broker(cluster, postgres, api):
     models = api.upstream("/v1", "POST /chat/completions, * /open/**", pass_prefix="sk-")
     git = api.upstream("/git", "GET /**, POST /**", auth="basic", user="git")
     variables = {"DATABASE_URL": database, "DB_PORT": f"{database}#port", "DB_PASS": f"{database}#pass", "GIT_URL": git}
+    variables["DB_SOCKET_URL"] = f"{database}#socket_url"
     with Run(pipeline(cluster, OPENAI_BASE_URL=models, OPENAI_API_KEY=f"{models}#pass", **variables)) as run:
         run.role, run.database, run.canaries = role, database, (password, api.key)
         yield run
@@ -58,14 +58,10 @@ def broker(cluster, postgres, api):
 
 @pytest.fixture
 def job(broker):
-    """The job's variables, with a recording relay before each socket. The test fails if a canary has come through."""
+    """The job's variables, with a recording relay before each port. The test fails if a canary has come through."""
     streams, variables = [], {"OPENAI_API_KEY": broker["OPENAI_API_KEY"]}
     with contextlib.ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="hizo-"))
-        real = conninfo_to_dict(broker["DATABASE_URL"])["host"]
-        stack.enter_context(Listener(relay(f"{real}/.s.PGSQL.5432", streams), f"{folder}/.s.PGSQL.5432"))
-        variables["DATABASE_URL"] = broker["DATABASE_URL"].replace(real, folder)
-        for name in "OPENAI_BASE_URL", "GIT_URL":
+        for name in "DATABASE_URL", "OPENAI_BASE_URL", "GIT_URL":
             port = urlsplit(broker[name]).port
             tap = stack.enter_context(Listener(relay((HOST, port), streams)))
             variables[name] = broker[name].replace(f":{port}", f":{tap.address[1]}")

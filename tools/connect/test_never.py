@@ -168,14 +168,21 @@ class TestTheValueGoesElsewhere:
 
 class TestSomebodyElseUsesTheSocket:
     def test_another_user_even_with_the_pass(self, broker, public):
-        tcp = f"postgresql://any:{broker['DB_PASS']}@{HOST}:{broker['DB_PORT']}/train"
         get = "import sys, urllib.request; urllib.request.urlopen(sys.argv[1] + '/open/x')"
         for argv in [
             ("psql", "-Xc", "", broker["DATABASE_URL"]),
-            ("psql", "-Xc", "", tcp),
+            ("psql", "-Xc", "", broker["DB_SOCKET_URL"]),
             ("python3", "-c", get, broker["OPENAI_BASE_URL"]),
         ]:
             assert [as_user(user, *argv).returncode == 0 for user in ("root", "nobody")] == [True, False], argv
+
+    def test_a_user_that_the_agent_does_not_list(self, broker, public):
+        listener = {"upstream": broker.database, "listen": str(public / "warehouse"), "users": ["nobody"]}
+        command = {"argv": ["sh", "-c", "echo $DATABASE_URL; exec sleep infinity"]}
+        (public / "agent.yaml").write_text(json.dumps({"pipeline": True, "connect": [listener], "command": command}))
+        with Process(BIN / "hizo", "agent", "--config", public / "agent.yaml", env=broker.job.direct()) as agent:
+            url = agent.until(lambda: agent.out.read_text().strip())
+            assert [as_user(user, "psql", "-Xc", "", url).returncode == 0 for user in ("nobody", "bin")] == [True, False]
 
     def test_another_run_with_its_own_pass(self, broker):
         def status(key):

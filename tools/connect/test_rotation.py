@@ -3,16 +3,15 @@
 import collections
 import random
 import statistics
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
 
-from fixtures import Run, pipeline, user_at
+from fixtures import HOST, Run, pipeline, user_at
 from harness import until
 from search import holds
 from wire import Listener, relay
@@ -78,12 +77,11 @@ def test_no_connection_fails(cluster, postgres, request, capsys, roles):
     ended, streams = threading.Event(), []
     with (
         Run(pipeline(cluster, URL=postgres.upstream(first))) as job,
-        tempfile.TemporaryDirectory(prefix="hizo-") as tap,
-        Listener(relay(conninfo_to_dict(job["URL"])["host"] + "/.s.PGSQL.5432", streams), f"{tap}/.s.PGSQL.5432"),
+        Listener(relay((HOST, port := urlsplit(job["URL"]).port), streams)) as tap,
         ThreadPoolExecutor(CLIENTS) as threads,
     ):
-        began = time.monotonic()
-        clients = [threads.submit(client, f"host={tap} dbname=train", pause, ended) for _ in range(CLIENTS)]
+        began, url = time.monotonic(), job["URL"].replace(f":{port}/", f":{tap.address[1]}/")
+        clients = [threads.submit(client, url, pause, ended) for _ in range(CLIENTS)]
         try:
             took = rotate(cluster, secret, count)
         finally:

@@ -63,10 +63,12 @@ type Release struct {
 	Secret  string                  // VAULT/PATH of the secret that holds the credential, or empty
 	Version uint32                  // version of the secret
 	// VAULT/ROLE that issues dynamic credentials, or empty; see Handle.Leases
-	LeaseRole   string
-	Revision    uint64 // changes whenever the upstream's settings change
-	RecordEach  bool   // if true, each connection must be audited before it is opened
-	Disconnects bool   // if true, rotating the secret closes sessions that use the old value
+	LeaseRole  string
+	Revision   uint64 // changes whenever the upstream's settings change
+	RecordEach bool   // if true, each connection must be audited before it is opened
+	// OldSessionsEnd is when a rotation terminates the sessions that use an older version, by this
+	// machine's clock. It is zero if no rotation will terminate them.
+	OldSessionsEnd time.Time
 }
 
 // State identifies the version of an upstream's settings (Revision) and of its credential
@@ -112,7 +114,9 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 		Kind: u.GetKind(), Options: u.GetOptions(), Fields: map[string]secret.Bytes{}, Secret: u.GetSecret(),
 		Version:   opened.GetVersion(),
 		LeaseRole: u.GetLeaseRole(), Revision: u.GetRevision(), RecordEach: u.GetRecordEach(),
-		Disconnects: opened.GetDisconnects(),
+	}
+	if opened.OldSessionsEndMs != nil {
+		r.OldSessionsEnd = time.Now().Add(time.Duration(opened.GetOldSessionsEndMs()) * time.Millisecond)
 	}
 	for field, value := range opened.GetFields() {
 		r.Fields[field] = secret.New(value)

@@ -64,8 +64,7 @@ func (s *Service) ReleaseUpstream(
 				release.Fields[field] = b.Reveal()
 			}
 		}
-		rotation, _ := res.Store.Rotation(u.Name.Vault, u.Stored.Secret)
-		release.Version, release.Disconnects = data[0].Ref.Version, rotation.Options.Map()["disconnect"] == "yes"
+		release.Version, release.OldSessionsEndMs = data[0].Ref.Version, oldSessionsEnd(res.Store, u.Stored)
 	}
 	out := &hizov1.ReleaseUpstreamResponse{
 		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, AuditSequence: res.Audit,
@@ -75,6 +74,18 @@ func (s *Service) ReleaseUpstream(
 		return nil, err
 	}
 	return out, nil
+}
+
+// oldSessionsEnd returns the milliseconds until a rotation terminates the sessions that use an old
+// version of the upstream's secret, or nil if no rotation will. A rotation terminates them at the
+// database (disconnect=yes), or by revoking the token of a broker that still has such sessions.
+func oldSessionsEnd(store *fsm.Store, u fsm.Upstream) *int64 {
+	r, _ := store.Rotation(u.Vault, u.Secret)
+	terminates := r.Options.Map()["disconnect"] == "yes" || r.RevokeIssued
+	if !terminates || r.Attempt.State != fsm.RotationPromoted && r.Attempt.State != fsm.RotationRetiring {
+		return nil
+	}
+	return proto.Int64(max(0, grant.RetiresUnix(store, &r)*1000-store.Time()))
 }
 
 const (

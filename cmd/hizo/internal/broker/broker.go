@@ -27,8 +27,9 @@ type Config struct {
 	Cluster   *client.Client
 	Execution string // name of the job in the audit log; the broker appends its own ID
 	// Drain is how long sessions keep using the old credential after a rotation. After that, each
-	// session is closed as soon as it is idle. If Drain is 0, the sessions stay open. The exception
-	// is a rotation that would disconnect them anyway, in which case one minute is used.
+	// session is closed as soon as it is idle. Whatever its value, idle sessions are closed shortly
+	// before a rotation or an expiring lease would terminate them. If Drain is 0, they stay open
+	// until then.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller
 	// removes the directory.
@@ -42,9 +43,9 @@ const (
 	rejectAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
 	// closeAfter is how long sessions stay open after the cluster last confirmed access to their
 	// upstream. It is also how long old sessions stay open after the upstream is reconfigured.
-	closeAfter   = 10 * time.Minute
-	defaultDrain = time.Minute
-	maxOfUser    = 4096 // connection limit per user and listener
+	closeAfter = 10 * time.Minute
+	movedDrain = time.Minute // default of Config.Drain after the upstream is reconfigured
+	maxOfUser  = 4096        // connection limit per user and listener
 
 	// The retry delay doubles from retryFirst up to retryMax. Every denied attempt writes an audit
 	// record, so fast retries would flood the audit log.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -37,7 +38,7 @@ func TestBroker(t *testing.T) {
 		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "rejected": testRejected,
 		"withdrawn": testWithdrawn,
 		"tokens":    testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved,
-		"narrowed": testNarrowed, "ports": testPorts,
+		"narrowed": testNarrowed, "ports": testPorts, "fields": testFields, "fixed": testFixedPort,
 	} {
 		all.Go(func() {
 			t.Run(n, func(t *testing.T) {
@@ -82,6 +83,7 @@ func testDrain(s *stage) {
 	s.ask(busy, "begin")
 	s.store("password-2")
 	s.has(idle.WaitForNotification(s.Context()), "57P01")
+	s.c.Await("a note", func() bool { return s.noted("closed an idle connection to ml/drain") })
 	s.equal(s.ask(busy, "select 1"), "1")
 	s.equal(s.inUse(), "[1]")
 	s.equal(s.ask(busy, "commit"), "<nil>")
@@ -170,9 +172,16 @@ func testLeased(s *stage) {
 	user := func() string { return s.ask(must(s.connect()), "select session_user") }
 	first := user()
 	s.equal(user(), first)
+	old := s.upstreams[s.upstream()].current
 	s.pg.Exec(s, `ALTER USER "`+first+`" PASSWORD 'changed'`)
 	second := user()
 	s.equal(second != first, true)
+	// The sessions of the first lease stay open until shortly before its maximum lifetime is over.
+	s.awaitState(func(*upstream) bool {
+		margin := time.Unix(old.lease.Leases()[0].GetMaxExpiresUnix(), 0).Sub(old.drain.planned)
+		s.equal(margin > 0 && margin <= 2*time.Minute, true)
+		return true
+	})
 	awaitGone := func(users ...string) {
 		s.c.Await(fmt.Sprint("the end of the users ", users), func() bool {
 			return len(s.pg.Query(s, "select rolname from pg_roles where rolname = any(string_to_array($1, ','))",
@@ -231,7 +240,7 @@ func testNarrowed(s *stage) {
 	old := s.upstreams[s.upstream()].current
 	s.put.Options["database"] = "template1"
 	s.putUpstream()
-	s.awaitState(func(*upstream) bool { return old.end.planned })
+	s.awaitState(func(*upstream) bool { return !old.end.planned.IsZero() })
 	s.equal(s.try() != nil, true)
 	old.end.fire()
 	s.awaitEnd(busy)
@@ -253,11 +262,50 @@ func testPorts(s *stage) {
 		return strings.Contains(fmt.Sprint(err), "SQLSTATE 28")
 	})
 	closed := must(s.Listen(s.Context(), s.upstream(), Listener{
-		Open: freePort, Admit: func(net.Conn) (uint32, bool) { return 7, false },
+		Open: loopback(0), Admit: func(net.Conn) (uint32, bool) { return 7, false },
 	}))
 	s.equal(closed["pass"] != pass, true)
 	_, err = connect(closed["port"], closed["pass"])
 	s.equal(err != nil, true)
+}
+
+// Each field has one form, whichever other fields were resolved before. pydantic 2.14 rejects a URL
+// without a host (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40 characters.
+// tools/connect/test_drivers.py gives the fields to real drivers.
+func testFields(s *stage) {
+	dir, pass, address := s.field("socket"), s.field("pass"), "127.0.0.1:"+s.field("port")
+	s.equal(len(pass), 40)
+	for field, want := range map[string]string{
+		"url":                "postgresql://hizo:PASS@ADDRESS/postgres",
+		"postgresql+pg8000":  "postgresql+pg8000://hizo:PASS@ADDRESS/postgres",
+		"postgresql+asyncpg": "postgresql+asyncpg://hizo:PASS@ADDRESS/postgres?ssl=disable",
+		"postgresql+psycopg": "postgresql+psycopg://hizo:PASS@ADDRESS/postgres?sslmode=disable",
+		"jdbc":               "jdbc:postgresql://ADDRESS/postgres?user=hizo&password=PASS&assumeMinServerVersion=9.4",
+		"socket_url":         "postgresql:///postgres?host=DIR&port=5432&user=hizo&sslmode=disable",
+	} {
+		s.equal(s.field(field), strings.NewReplacer("PASS", pass, "ADDRESS", address, "DIR", dir).Replace(want))
+	}
+	_, err := s.resolve("basic_url")
+	s.has(err, "has no field #basic_url")
+	for _, field := range []string{"socket:5432", "url:0", "url:65536", "url:", "url:05", "postgresql+", "password"} {
+		_, err := s.resolve(field)
+		s.has(err, "must be hizo-connect://")
+	}
+}
+
+// A fixed port requires the pass. If another process has the port, the job must not start, or it
+// would send its pass and its data to that process.
+func testFixedPort(s *stage) {
+	other := must(loopback(0)(""))
+	_, port, _ := net.SplitHostPort(other.Addr().String())
+	_, err := s.resolve("url:" + port)
+	s.has(err, "name another port")
+	other.Close()
+	url := s.field("url:" + port)
+	s.equal(url, "postgresql://hizo:"+s.field("pass")+"@127.0.0.1:"+port+"/postgres")
+	s.equal(s.ask(must(pgconn.Connect(s.Context(), url)), "select user"), "fixed")
+	_, err = pgconn.Connect(s.Context(), "postgresql://hizo@127.0.0.1:"+port+"/postgres")
+	s.has(err, "28P01")
 }
 
 func testSilence(s *stage) {
@@ -281,25 +329,37 @@ func testSilence(s *stage) {
 	s.equal(s.ask(open, "select 1"), "1")
 	pass(10 * time.Minute)
 	s.awaitEnd(open)
+	s.c.Await("a note", func() bool { return s.noted("has not confirmed access for 10m") })
 	s.c.Restart(s.c.Nodes[1])
 	s.c.Await("new connections", func() bool { return s.try() == nil })
 }
 
-func TestIdleSessionsAreEndedOnlyWhereNeeded(t *testing.T) {
-	for _, tc := range []struct {
-		next  upstreams.Release
-		drain time.Duration
-		want  bool
-	}{
-		{upstreams.Release{Version: 2}, 0, false},
-		{upstreams.Release{Version: 2}, time.Hour, true},
-		{upstreams.Release{Version: 2, Disconnects: true}, 0, true},
-		{upstreams.Release{Version: 1, Disconnects: true, RecordEach: true}, time.Hour, false},
-		{upstreams.Release{Version: 1, Secret: "ml/other"}, 0, true},
-	} {
-		old := newCredential(&upstreams.Release{Version: 1}, nil)
-		if old.replacedBy(newCredential(&tc.next, nil), tc.drain); old.drain.planned != tc.want {
-			t.Errorf("%+v: got %t", tc, old.drain.planned)
+// Optuna 5.1 leaves its connection idle during a trial, and loses the trial if that connection is
+// closed: optuna/storages/_rdb/storage.py sets pool_pre_ping for MySQL only.
+func TestIdleSessionsAreEndedLateAndOnlyWhereNeeded(t *testing.T) {
+	const never = time.Duration(-1)
+	synctest.Test(t, func(t *testing.T) {
+		in := time.Now().Add
+		for _, tc := range []struct {
+			next        upstreams.Release
+			drain, want time.Duration
+		}{
+			{upstreams.Release{Version: 2}, 0, never},
+			{upstreams.Release{Version: 2}, time.Hour, time.Hour},
+			{upstreams.Release{Version: 2, OldSessionsEnd: in(24 * time.Hour)}, 0, 24*time.Hour - 5*time.Minute},
+			{upstreams.Release{Version: 2, OldSessionsEnd: in(24 * time.Hour)}, time.Hour, time.Hour},
+			{upstreams.Release{Version: 2, OldSessionsEnd: in(10 * time.Minute)}, time.Hour, 9 * time.Minute},
+			{upstreams.Release{Version: 2, OldSessionsEnd: in(5 * time.Second)}, 0, 0},
+			{upstreams.Release{Version: 1, OldSessionsEnd: in(time.Hour), RecordEach: true}, time.Hour, never},
+			{upstreams.Release{Version: 1, Secret: "ml/other"}, 0, time.Minute},
+		} {
+			old, got := newCredential(&upstreams.Release{Version: 1}, nil), never
+			if old.replacedBy(newCredential(&tc.next, nil), tc.drain); !old.drain.planned.IsZero() {
+				got = time.Until(old.drain.planned)
+			}
+			if got != tc.want {
+				t.Errorf("%+v: got %v", tc, got)
+			}
 		}
-	}
+	})
 }

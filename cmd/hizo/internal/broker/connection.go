@@ -98,6 +98,10 @@ func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*pr
 	session := &proxy.Credential{Fields: from.Fields, Version: from.Version, Drain: from.drain.done, End: from.end.done}
 	from.sessions++
 	c.sessions[session] = from
+	session.Drained = func() {
+		u.b.cfg.Note("hizo: closed an idle connection to %s because its credential or its settings were replaced: "+
+			"the job must connect again (in SQLAlchemy, set pool_pre_ping=True)", u.name)
+	}
 	session.Release = func() {
 		u.b.mu.Lock()
 		defer u.b.mu.Unlock()

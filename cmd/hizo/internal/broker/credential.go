@@ -16,9 +16,10 @@ import (
 // that uses the credential counts as one session, from the moment its login begins.
 type credential struct {
 	*upstreams.Release
-	route *route
-	role  name.LeaseRole
-	lease *leases.Set // temporary database user; nil if the upstream does not use leases
+	route  *route
+	role   name.LeaseRole
+	lease  *leases.Set    // temporary database user; nil if the upstream does not use leases
+	leases *values.Leases // renews lease
 
 	// The following fields are guarded by Broker.mu.
 	sessions int
@@ -39,6 +40,7 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 	if c.lease, err = from.Get(ctx, c.role); err != nil {
 		return err
 	}
+	c.leases = from
 	for _, field := range []string{name.LeaseUsername, name.LeasePassword} {
 		value, _ := c.lease.Value(name.LeaseReference{LeaseRole: c.role, Field: field})
 		c.Fields[field].Wipe()
@@ -52,20 +54,34 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	// If the upstream was reconfigured, the new settings may be more restrictive. Force the old
 	// sessions to close after closeAfter, even if they never become idle.
-	moved := c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole
-	if moved {
+	if c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole {
 		c.end.after(closeAfter)
+		c.drain.after(cmp.Or(drain, movedDrain))
 	}
-	if moved || c.lease != next.lease || c.Version != next.Version && (next.Disconnects || drain > 0) {
-		c.drain.after(cmp.Or(drain, defaultDrain))
+	if drain > 0 && (c.lease != next.lease || c.Version != next.Version) {
+		c.drain.after(drain)
 	}
+	if c.lease != nil && c.lease != next.lease {
+		c.drain.after(shortlyBefore(c.leases.ValidUntil(c.lease)))
+	}
+	if c.Secret == next.Secret && c.Version != next.Version && !next.OldSessionsEnd.IsZero() {
+		c.drain.after(shortlyBefore(next.OldSessionsEnd))
+	}
+}
+
+// shortlyBefore returns the delay after which to close idle sessions that would be terminated at the
+// given time. Closing a session can cost a job hours of work, so it is done late. The last tenth of
+// the time, from 5 seconds to 5 minutes, lets busy sessions finish their transactions.
+func shortlyBefore(end time.Time) time.Duration {
+	left := time.Until(end)
+	return left - min(max(left/10, 5*time.Second), 5*time.Minute)
 }
 
 // event is a signal that fires at most once.
 type event struct {
 	done    <-chan struct{}
 	fire    func()
-	planned bool
+	planned time.Time // when the event fires; zero if it is not scheduled
 }
 
 func newEvent() event {
@@ -73,10 +89,10 @@ func newEvent() event {
 	return event{done: done, fire: sync.OnceFunc(func() { close(done) })}
 }
 
-// after schedules the event, unless it is already scheduled.
+// after schedules the event, unless it is already scheduled for an earlier time.
 func (e *event) after(d time.Duration) {
-	if !e.planned {
-		e.planned = true
+	if at := time.Now().Add(d); e.planned.IsZero() || at.Before(e.planned) {
+		e.planned = at
 		time.AfterFunc(d, e.fire)
 	}
 }

@@ -36,6 +36,7 @@ type stage struct {
 	put   *hizov1.PutUpstreamRequest
 	token atomic.Value // current token of the broker, as a string
 	calls sync.RWMutex // locking it blocks new RPCs of the broker
+	notes sync.Map     // its keys are the broker's messages
 }
 
 func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n string) *stage {
@@ -55,7 +56,11 @@ func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n strin
 	}}))
 	dir := t.TempDir()
 	s.Broker = New(Config{
-		Cluster: cl, Execution: "test", Note: t.Logf, Dir: func() (string, error) { return dir, nil },
+		Cluster: cl, Execution: "test", Dir: func() (string, error) { return dir, nil },
+		Note: func(format string, args ...any) {
+			t.Logf(format, args...)
+			s.notes.Store(fmt.Sprintf(format, args...), true)
+		},
 	})
 	t.Cleanup(func() {
 		if err := s.Close(context.Background()); err != nil {
@@ -84,8 +89,23 @@ func (s *stage) alter(password string) { s.pg.Exec(s, "ALTER USER "+s.name+" PAS
 
 func (s *stage) upstream() name.Upstream { return name.Upstream{Vault: "ml", Name: s.name} }
 
-func (s *stage) field(field string) string {
-	return must(s.Resolve(s.Context(), name.ConnectReference{Upstream: s.upstream(), Field: field}))
+func (s *stage) resolve(field string) (string, error) {
+	ref, err := name.ParseConnectReference(name.ConnectScheme + s.upstream().String() + "#" + field)
+	if err != nil {
+		return "", err
+	}
+	return s.Resolve(s.Context(), ref)
+}
+
+func (s *stage) field(field string) string { return must(s.resolve(field)) }
+
+func (s *stage) noted(text string) bool {
+	for note := range s.notes.Range {
+		if strings.Contains(note.(string), text) {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *stage) connect() (*pgconn.PgConn, error) { return pgconn.Connect(s.Context(), s.field("url")) }

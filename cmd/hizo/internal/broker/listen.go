@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -35,9 +36,21 @@ type Listener struct {
 // constants such as name.ConnectURL.
 type Endpoint map[string]string
 
-// passLength is the length of the password that jobs send to a listener, without its prefix. Some
-// clients, such as GitHub's, check the length of an API key and expect 36 characters.
-const passLength = 36
+// listeners holds the listeners of an upstream that Resolve uses.
+type listeners struct {
+	socket proxy.Endpoint // Address is the socket's path, or "" if no socket is open
+	// ports holds the TCP listeners by port. The key 0 is for references that name no port.
+	ports map[uint16]proxy.Endpoint
+	// pass is shared by the ports that Resolve opens, so that #pass works at each of them.
+	pass string
+	// admitAtSocket is the Admit function of the last socket that Listen opened, or nil.
+	admitAtSocket func(net.Conn) (uint32, bool)
+}
+
+// passLength returns the length of the password that jobs send to a listener, without its prefix.
+// Clients check the length of an API key: GitHub's expect 36 characters after "ghp_", and wandb
+// 0.32 expects at least 40 in total.
+func passLength(prefix string) int { return max(36, 40-len(prefix)) }
 
 // Listen opens a listener for an upstream server and serves it until Close is called. Later calls
 // of Resolve return the connection details of this listener.
@@ -48,11 +61,33 @@ func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpo
 	if err != nil {
 		return nil, err
 	}
-	return u.listen(l)
+	at, err := u.listen(l)
+	if err != nil {
+		return nil, err
+	}
+	fields := []string{name.ConnectSocket, name.ConnectSocketURL}
+	if port, err := netip.ParseAddrPort(at.Address); err == nil {
+		u.ports[0], u.ports[port.Port()], u.pass = at, at, at.Pass
+		fields = []string{
+			name.ConnectURL, name.ConnectHost, name.ConnectPort, name.ConnectPass, name.ConnectJDBC,
+			name.ConnectBasicURL,
+		}
+	} else {
+		u.socket, u.admitAtSocket = at, l.Admit
+	}
+	details := Endpoint{}
+	for _, field := range fields {
+		if text := describe(u.protocol(), field, at); text != "" {
+			details[field] = text
+		}
+	}
+	return details, nil
 }
 
 // Resolve returns the connection detail that ref names, such as a URL. The result does not change
-// until Close. If no suitable listener exists, Resolve opens one for the user of this process.
+// until Close, and its form does not depend on other references. If no suitable listener exists,
+// Resolve opens one for the user of this process. It fails if ref.Port is in use, or if the
+// upstream's protocol has no such field.
 func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -60,24 +95,79 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 	if err != nil {
 		return "", err
 	}
-	text := cmp.Or(b.resolved[ref], u.unix[ref.Field], u.tcp[ref.Field])
+	if text, ok := b.resolved[ref]; ok {
+		return text, nil
+	}
+	var at proxy.Endpoint
+	if ref.Field == name.ConnectSocket || ref.Field == name.ConnectSocketURL {
+		at, err = u.openSocket()
+	} else {
+		at, err = u.openPort(ref.Port)
+	}
+	if err != nil {
+		return "", err
+	}
+	at.Getenv = os.Getenv
+	text := describe(u.protocol(), ref.Field, at)
 	if text == "" {
-		var at Endpoint
-		if ref.Field == name.ConnectSocket ||
-			ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
-			at, err = u.listen(Listener{Open: b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
-		}
-		// fall back to TCP if no Unix socket was opened, unless the caller asked for a socket
-		if at == nil && ref.Field != name.ConnectSocket {
-			at, err = u.listen(Listener{Open: freePort, Admit: ownUser(sockpeer.KnowsLoopback())})
-		}
-		text = at[ref.Field]
+		return "", fmt.Errorf("the protocol of the upstream %s has no field #%s: use #url", u.name, ref.Field)
 	}
 	b.resolved[ref] = text
-	return text, err
+	return text, nil
 }
 
-func freePort(string) (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }
+// describe returns a field of a listener, or "" if the protocol has no such field.
+func describe(p proxy.Protocol, field string, at proxy.Endpoint) string {
+	host, port, _ := net.SplitHostPort(at.Address) // fails for a socket, whose fields use neither
+	switch field {
+	case name.ConnectURL:
+		return p.URL(at)
+	case name.ConnectHost:
+		return host
+	case name.ConnectPort:
+		return port
+	case name.ConnectPass:
+		return at.Pass
+	case name.ConnectSocket:
+		return cmp.Or(at.Dir, at.Address)
+	}
+	return p.OtherURL(field, at)
+}
+
+// openSocket returns the upstream's socket, which it opens if necessary.
+func (u *upstream) openSocket() (_ proxy.Endpoint, err error) {
+	if u.socket.Address == "" {
+		u.socket, err = u.listen(Listener{Open: u.b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
+	}
+	return u.socket, err
+}
+
+// openPort returns the listener on a loopback port, which it opens if necessary. The port 0 stands
+// for any free port. The users of an agent's socket are admitted too, because the agent's templates
+// pass references on to them.
+func (u *upstream) openPort(port uint16) (proxy.Endpoint, error) {
+	if at, ok := u.ports[port]; ok {
+		return at, nil
+	}
+	own, others := ownUser(sockpeer.KnowsLoopback()), u.admitAtSocket
+	at, err := u.listen(Listener{Open: loopback(port), Pass: u.pass, Admit: func(conn net.Conn) (uint32, bool) {
+		if uid, ok := own(conn); ok || others == nil {
+			return uid, ok
+		}
+		return others(conn)
+	}})
+	if err != nil && port != 0 {
+		return at, fmt.Errorf("%w: a fixed port serves one run at a time, so wait or name another port", err)
+	}
+	if err == nil {
+		u.ports[port], u.pass = at, at.Pass
+	}
+	return at, err
+}
+
+func loopback(port uint16) func(string) (net.Listener, error) {
+	return func(string) (net.Listener, error) { return net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)) }
+}
 
 func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	dir, err := b.cfg.Dir()
@@ -107,34 +197,24 @@ func (u *upstream) protocol() proxy.Protocol {
 }
 
 // listen starts a listener. The caller must hold b.opening.
-func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
-	p := u.protocol()
-	local := p.Local()
+func (u *upstream) listen(cfg Listener) (at proxy.Endpoint, err error) {
+	local := u.protocol().Local()
 	l, err := cfg.Open(cmp.Or(local.Socket, "socket"))
 	if err != nil {
-		return nil, fmt.Errorf("listen for %s: %w", u.name, err)
+		return at, fmt.Errorf("listen for %s: %w", u.name, err)
 	}
-	address := l.Addr().String()
-	if tcp, ok := l.Addr().(*net.TCPAddr); ok {
-		pass := cfg.Pass
-		if rest, ok := strings.CutPrefix(pass, local.PassPrefix); !ok || len(rest) != passLength {
-			pass = local.PassPrefix + (rand.Text() + rand.Text())[:passLength]
+	at.Address = l.Addr().String()
+	if _, tcp := l.Addr().(*net.TCPAddr); tcp {
+		length := passLength(local.PassPrefix)
+		at.Pass = cfg.Pass
+		if rest, ok := strings.CutPrefix(at.Pass, local.PassPrefix); !ok || len(rest) != length {
+			at.Pass = local.PassPrefix + (rand.Text() + rand.Text())[:length]
 		}
-		at = Endpoint{
-			name.ConnectURL:  p.URL(proxy.Endpoint{Address: address, Pass: pass}),
-			name.ConnectHost: tcp.IP.String(), name.ConnectPort: fmt.Sprint(tcp.Port), name.ConnectPass: pass,
-		}
-		u.tcp = at
-	} else {
-		at = Endpoint{name.ConnectSocket: address}
-		// clients of this protocol expect the socket's directory, and append the file name
-		// themselves
-		if dir := filepath.Dir(address); local.Socket != "" {
-			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(proxy.Endpoint{Dir: dir})}
-		}
-		u.unix = at
+	} else if local.Socket != "" {
+		// Clients of this protocol expect the socket's directory, and append the file name.
+		at.Dir = filepath.Dir(at.Address)
 	}
-	u.b.working.Go(func() { u.accept(l, cfg, at[name.ConnectPass]) })
+	u.b.working.Go(func() { u.accept(l, cfg, at.Pass) })
 	return at, nil
 }
 

@@ -22,9 +22,7 @@ type upstream struct {
 	handle *upstreams.Handle
 	due    chan struct{} // signaled when the credential may be outdated
 
-	// unix and tcp are the connection details of the two listeners. Each is nil until its listener
-	// is opened. Both are guarded by b.opening.
-	unix, tcp Endpoint
+	listeners // guarded by b.opening
 
 	// The following fields are guarded by b.mu.
 	leases      *values.Leases // replaced only by the load method
@@ -58,7 +56,7 @@ func newUpstream(b *Broker, n name.Upstream) *upstream {
 	return &upstream{
 		b: b, name: n, handle: handle, leases: b.newLeases(handle),
 		due: make(chan struct{}, 1), stateChanged: make(chan struct{}), credentials: map[*credential]bool{},
-		connections: map[*connection]bool{},
+		connections: map[*connection]bool{}, listeners: listeners{ports: map[uint16]proxy.Endpoint{}},
 	}
 }
 
@@ -220,9 +218,14 @@ func (u *upstream) confirm(asked time.Time) {
 	}
 	u.cutoff = time.AfterFunc(closeAfter-time.Since(u.confirmed), func() {
 		u.b.mu.Lock()
-		defer u.b.mu.Unlock()
-		if u.sinceConfirmation() >= closeAfter {
+		due := u.current != nil && u.sinceConfirmation() >= closeAfter
+		if due {
 			u.stop()
+		}
+		u.b.mu.Unlock()
+		if due {
+			u.b.cfg.Note("hizo: the connections to %s are closed: the cluster has not confirmed access for %v",
+				u.name, closeAfter)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 // BrokerFlags are the flags of commands that run the credential proxy for jobs.
 type BrokerFlags struct {
 	Untrusted bool          `help:"Fail if a job could read the login credential or the memory of hizo."`
-	Drain     time.Duration `placeholder:"DURATION" help:"Time after a rotation before the credential proxy closes connections that use the old value. Each connection closes once it is idle. The default is 1m for leases and for rotations that disconnect clients. Otherwise, connections stay open."`
+	Drain     time.Duration `placeholder:"DURATION" help:"Time after a rotation before the credential proxy closes connections that use the old value. Each connection closes once it is idle. By default, it stays open until shortly before the rotation or lease would terminate it."`
 }
 
 // NewBroker returns a credential proxy (a broker) and a function that closes it. The `under`

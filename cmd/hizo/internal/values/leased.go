@@ -32,7 +32,8 @@ type Leases struct {
 	mu   sync.Mutex
 	held map[name.LeaseRole]*leases.Set // the current lease of each role
 	// all leases, including those that are no longer current; Close revokes them
-	all []*leases.Set
+	all  []*leases.Set
+	lost map[*leases.Set]bool // the leases that could not be renewed
 }
 
 // NewLeases returns an empty Leases. The `service` client issues the leases, and must share its
@@ -42,7 +43,7 @@ func NewLeases(
 ) *Leases {
 	l := &Leases{
 		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1),
-		held: map[name.LeaseRole]*leases.Set{},
+		held: map[name.LeaseRole]*leases.Set{}, lost: map[*leases.Set]bool{},
 	}
 	l.baseCtx, l.end = context.WithCancel(context.Background())
 	return l
@@ -93,12 +94,26 @@ func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	return l.held[role] == set
 }
 
+// ValidUntil returns the time up to which a lease is renewed, even after it has been replaced. For a
+// lease that could not be renewed, it returns the current time.
+func (l *Leases) ValidUntil(set *leases.Set) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lost[set] {
+		return time.Now()
+	}
+	return time.Unix(set.Leases()[0].GetMaxExpiresUnix(), 0)
+}
+
 // keep renews a lease in the background. Shortly before the lease reaches its maximum TTL, it is
 // dropped so that a new lease is issued.
 func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	l.keeping.Go(func() {
 		set.Keep(l.baseCtx, func(role name.LeaseRole, why error) {
 			l.note("hizo: the lease of %s can't be renewed: %v", role, why)
+			l.mu.Lock()
+			l.lost[set] = true
+			l.mu.Unlock()
 			l.Drop(role, set)
 		})
 	})
