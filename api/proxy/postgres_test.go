@@ -130,7 +130,8 @@ func TestPostgres(t *testing.T) {
 			"PGHOSTADDR": "127.0.0.2", "PGHOST": "a.test", "PGPORT": "1", "PGUSER": "postgres", "PGPASSWORD": "x",
 		}
 		url := p.URL(Endpoint{
-			Address: startBroker(t, p, valid).address, Pass: pass, Getenv: func(name string) string { return env[name] },
+			Address: startBroker(t, p, valid).address, Pass: pass,
+			Getenv: func(name string) string { return env[name] },
 		})
 		_, err := ask(t.Context(), url, "SELECT 1")
 		must(t, err)

@@ -12,8 +12,8 @@ import (
 // look up the job's user ID in /etc/passwd, and fail in containers that have no such entry.
 const pgUser = "hizo"
 
-// pgOverrides lists the environment variables that keep libpq and similar drivers from connecting to
-// the proxy, each with the URL parameter that overrides it (PostgreSQL 18 manual, "Environment
+// pgOverrides lists the environment variables that keep libpq and similar drivers from connecting
+// to the proxy, each with the URL parameter that overrides it (PostgreSQL 18 manual, "Environment
 // Variables"). The variables are not removed, because they protect the job's other connections.
 func pgOverrides(host string) []struct{ variable, parameter, value string } {
 	return []struct{ variable, parameter, value string }{
@@ -68,7 +68,7 @@ func (p *postgres) OtherURL(field string, e Endpoint) string {
 			"?user=" + pgUser + "&password=" + e.Pass + "&assumeMinServerVersion=9.4"
 	case !named:
 		return ""
-	// SQLAlchemy passes each parameter to the driver as a keyword argument. These override PGSSLMODE.
+	// SQLAlchemy passes parameters to the driver as keyword arguments. These override PGSSLMODE.
 	case strings.HasPrefix(driver, "psycopg"):
 		return p.portURL(field, e, "sslmode=disable")
 	case driver == "asyncpg":

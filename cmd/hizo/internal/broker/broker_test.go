@@ -270,8 +270,8 @@ func testPorts(s *stage) {
 }
 
 // Each field has one form, whichever other fields were resolved before. pydantic 2.14 rejects a URL
-// without a host (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40 characters.
-// tools/connect/test_drivers.py gives the fields to real drivers.
+// without a host (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40
+// characters. tools/connect/test_drivers.py gives the fields to real drivers.
 func testFields(s *stage) {
 	dir, pass, address := s.field("socket"), s.field("pass"), "127.0.0.1:"+s.field("port")
 	s.equal(len(pass), 40)

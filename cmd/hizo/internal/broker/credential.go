@@ -69,9 +69,9 @@ func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	}
 }
 
-// shortlyBefore returns the delay after which to close idle sessions that would be terminated at the
-// given time. Closing a session can cost a job hours of work, so it is done late. The last tenth of
-// the time, from 5 seconds to 5 minutes, lets busy sessions finish their transactions.
+// shortlyBefore returns the delay after which to close idle sessions that would be terminated at
+// the given time. Closing a session can cost a job hours of work, so it is done late. The last
+// tenth of the time, from 5 seconds to 5 minutes, lets busy sessions finish their transactions.
 func shortlyBefore(end time.Time) time.Duration {
 	left := time.Until(end)
 	return left - min(max(left/10, 5*time.Second), 5*time.Minute)

@@ -94,8 +94,8 @@ func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	return l.held[role] == set
 }
 
-// ValidUntil returns the time up to which a lease is renewed, even after it has been replaced. For a
-// lease that could not be renewed, it returns the current time.
+// ValidUntil returns the time up to which a lease is renewed, even after it has been replaced. For
+// a lease that could not be renewed, it returns the current time.
 func (l *Leases) ValidUntil(set *leases.Set) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
