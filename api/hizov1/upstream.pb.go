@@ -757,9 +757,11 @@ type RecordConnectionsRequest struct {
 	// number of logins that the upstream server rejected even after the credential was refreshed
 	RejectedLogins uint64 `protobuf:"varint,5,opt,name=rejected_logins,json=rejectedLogins,proto3" json:"rejected_logins,omitempty"`
 	// true if the broker is waiting for this call to be audited before it opens a connection
-	Opening       bool `protobuf:"varint,6,opt,name=opening,proto3" json:"opening,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Opening bool `protobuf:"varint,6,opt,name=opening,proto3" json:"opening,omitempty"`
+	// number of responses that were masked or failed because they contained the credential
+	WithheldResponses uint64 `protobuf:"varint,7,opt,name=withheld_responses,json=withheldResponses,proto3" json:"withheld_responses,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RecordConnectionsRequest) Reset() {
@@ -832,6 +834,13 @@ func (x *RecordConnectionsRequest) GetOpening() bool {
 		return x.Opening
 	}
 	return false
+}
+
+func (x *RecordConnectionsRequest) GetWithheldResponses() uint64 {
+	if x != nil {
+		return x.WithheldResponses
+	}
+	return 0
 }
 
 type RecordConnectionsResponse struct {
@@ -940,14 +949,15 @@ const file_hizov1_upstream_proto_rawDesc = "" +
 	"\x14AwaitUpstreamRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12*\n" +
-	"\x04have\x18\x03 \x01(\v2\x16.hizo.v1.UpstreamStateR\x04have\"\xc7\x01\n" +
+	"\x04have\x18\x03 \x01(\v2\x16.hizo.v1.UpstreamStateR\x04have\"\xf6\x01\n" +
 	"\x18RecordConnectionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
 	"\texecution\x18\x03 \x01(\tR\texecution\x12 \n" +
 	"\vconnections\x18\x04 \x01(\x04R\vconnections\x12'\n" +
 	"\x0frejected_logins\x18\x05 \x01(\x04R\x0erejectedLogins\x12\x18\n" +
-	"\aopening\x18\x06 \x01(\bR\aopening\"\x1b\n" +
+	"\aopening\x18\x06 \x01(\bR\aopening\x12-\n" +
+	"\x12withheld_responses\x18\a \x01(\x04R\x11withheldResponses\"\x1b\n" +
 	"\x19RecordConnectionsResponse2\xbc\x04\n" +
 	"\x0fUpstreamService\x12=\n" +
 	"\vPutUpstream\x12\x1b.hizo.v1.PutUpstreamRequest\x1a\x11.hizo.v1.Upstream\x12S\n" +

@@ -97,8 +97,9 @@ func noCanary(t testing.TB, b []byte) {
 	for shift := range 3 {
 		forms = append(forms, base64.StdEncoding.EncodeToString([]byte(canary[shift:shift+18])))
 	}
+	b = bytes.ToLower(b)
 	for _, form := range forms {
-		if bytes.Contains(bytes.ToLower(b), []byte(strings.ToLower(form))) {
+		if bytes.Contains(b, []byte(strings.ToLower(form))) {
 			t.Errorf("the value has leaked as %q", form)
 		}
 	}
@@ -134,8 +135,9 @@ type broker struct {
 	stop                     func()
 	acquired, held, rejected atomic.Int32
 
-	mu   sync.Mutex
-	seen []byte
+	mu       sync.Mutex
+	seen     []byte
+	withheld string
 }
 
 func startBroker(t testing.TB, p Protocol, values ...map[string]secret.Bytes) *broker {
@@ -166,6 +168,21 @@ func (b *broker) Acquire(_ context.Context, rejected *Credential) (*Credential, 
 }
 
 func (b *broker) Rejected() { b.rejected.Add(1) }
+
+func (b *broker) Withheld(what string) {
+	b.saw([]byte(what))
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.withheld += what + "\n"
+}
+
+// reports returns the arguments of Withheld since the last call, one on each line.
+func (b *broker) reports() (lines string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	lines, b.withheld = b.withheld, ""
+	return lines
+}
 
 func (b *broker) saw(data []byte) {
 	b.mu.Lock()

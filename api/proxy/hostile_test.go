@@ -23,9 +23,22 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 	for _, rest := range []string{
 		"?a=1;_method=x", "?_method=x" + strings.Repeat("&", 10_001), "?%5FMETHOD=x", "?+.method=x", "?_method[]=x",
 		"?$httpMethod=x", "?x-http-method-override=x",
-		"/%FF", "/%EF%BC%8E%EF%BC%8E", "/a%EF%BC%8Fb",
+		"/%FF", "/%EF%BC%8E%EF%BC%8E", "/a%EF%BC%8F..", "/a%3F/..", "/..%3Fa", "/a;b/..;c", "/%25u002e%25u002e",
+		"/%25c0%25ae%25c0%25ae", "/.%25ff.", "/..%2500", "/%25252525252e", "/a%5C..%5C..", "//a", "/%252Fa", "/..+",
+		"/a%3F_method=x", "/a;_method=x", "/a%250d%250aSudo:%20a", "?_m%65thod%=x",
 	} {
 		equal(t, fmt.Sprintf("%.30s", rest), raw(t, b, "GET /models"+rest, bearer)[:12], "HTTP/1.1 403")
+	}
+	says(t, raw(t, b, "GET /models/../a", bearer), "segment of dots")
+	narrow := startBroker(t, build(t, "http", options, "allow", "GET /runs/*/log, GET /files/*"), login("job", canary))
+	for _, path := range []string{
+		"/runs/a%EF%BC%8Fb/log", "/runs/a%252Fb/log", "/runs/a%5Cb/log", "/runs/a;/log", "/runs/a%3F/log", "/runs/a%23/log",
+		"/runs/a%2500/log", "/runs/a/log;b", "/files/;a", "/files/%20", "/files/a;%2Fb",
+	} {
+		equal(t, path, raw(t, narrow, "GET "+path, bearer)[:12], "HTTP/1.1 403")
+	}
+	for _, path := range []string{"/files/top%205%25.csv", "/files/a;b.txt", "/runs/5%25/log"} {
+		says(t, raw(t, narrow, "GET "+path, bearer), "served")
 	}
 	says(t, raw(t, b, "GET /models/%C3%A4?method=a&payment_method=b&q=_method", bearer), "served")
 	for _, name := range append([]string{

@@ -3,7 +3,6 @@ package proxy
 import (
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -18,6 +17,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 	"unicode/utf8"
@@ -49,8 +49,8 @@ var (
 		"X-Goog-Api-Key",
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
-	// forwardingHeaders are the prefixes of headers that are removed because they describe another
-	// proxy, or would change the encoding of the response in which the API key is masked.
+	// forwardingHeaders are the prefixes of request headers that are removed because they describe
+	// another proxy, or would keep the API key from being found in the response.
 	forwardingHeaders = []string{
 		"Forwarded", "X-Forwarded-", "X-Host", "X-Real-Ip", "Proxy", "X-Envoy-", "Accept-Charset", "Request-Range",
 	}
@@ -66,6 +66,8 @@ var (
 	}
 
 	passPrefix     = regexp.MustCompile(`^[A-Za-z0-9_-]{0,32}$`)
+	parameterName  = regexp.MustCompile(`^[\w.$\[\]-]+$`)
+	linksPath      = regexp.MustCompile(`^(/([^/*]*|\*))*(/\*\*)?$`)
 	methodName     = regexp.MustCompile(`(?i)^([\W_]+(http)?method|x.(http.)?method(.override)?)\b`)
 	credentialPath = regexp.MustCompile(`(?i)(\b|_)(tokens?|(api)?keys?|oauth2?|credentials?|secrets?|password|sessions?|login|sts|iam|admin)(\b|_)`)
 )
@@ -73,12 +75,18 @@ var (
 type httpAPI struct {
 	base         *url.URL // base URL of the upstream, without a trailing slash
 	rules        []httpRule
-	auth, header string
+	links        []httpRule // paths whose responses have their links rewritten
+	basicAuth    bool
+	header       string // header that carries the key, unless there is a parameter
+	scheme       string // text before the key in that header
+	parameter    string // query parameter that carries the key, or empty
 	user, prefix string
 	keyFields    []string
 	checkPath    string
-	ranges       bool
 	transport    *outbound.Transport
+
+	largeDecoders chan struct{} // semaphore; see maxLargeDecoders
+	lastSuccess   atomic.Pointer[success]
 }
 
 // httpRule allows an HTTP method on a path. The method "*" matches any method. In the path, "*"
@@ -96,17 +104,17 @@ func newHTTP(o *options) Protocol {
 	o.require(base.Scheme == "https" && config != nil || base.Scheme == "http" && config == nil, "url",
 		"must begin with https://, or with http:// if tls=disable")
 	h := &httpAPI{
-		base: base, auth: o.text("auth", "bearer"), header: "Authorization", user: o.text("user",
-			""), prefix: o.text("pass_prefix", ""),
+		base: base, header: "Authorization", user: o.text("user", ""), prefix: o.text("pass_prefix", ""),
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
-		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
+		checkPath: o.text("check", ""), largeDecoders: make(chan struct{}, maxLargeDecoders),
 		// leave Proxy unset, so that HTTPS_PROXY cannot send the API key to another host
 		transport: outbound.New(outbound.Config{TLS: config, Relay: true, KeepAlive: true}),
 	}
-	if name, ok := strings.CutPrefix(h.auth, "header:"); ok && httpguts.ValidHeaderFieldName(name) {
-		h.header = http.CanonicalHeaderKey(name)
-	} else {
-		o.require(h.auth == "bearer" || h.auth == "basic", "auth", "must be bearer, basic or header:NAME")
+	o.require(h.parseAuth(o.text("auth", "bearer")), "auth",
+		"must be bearer, basic, header:NAME, header:NAME:SCHEME or query:NAME")
+	for path := range strings.FieldsFuncSeq(o.text("links", ""), func(r rune) bool { return r == ',' || r == ' ' }) {
+		o.require(linksPath.MatchString(path), "links", `must list paths, such as "/index/**, /jobs/*"`)
+		h.links = append(h.links, httpRule{"*", path})
 	}
 	if field := o.text("field", ""); field != "" {
 		h.keyFields = []string{field}
@@ -126,8 +134,30 @@ func newHTTP(o *options) Protocol {
 	return h
 }
 
+// parseAuth reads the option auth, and reports whether it is valid.
+func (h *httpAPI) parseAuth(auth string) bool {
+	switch kind, name, _ := strings.Cut(auth, ":"); kind {
+	case "bearer":
+		h.scheme = "Bearer "
+	case "basic":
+		h.scheme, h.basicAuth = "Basic ", true
+	case "query":
+		h.parameter = name
+		return parameterName.MatchString(name)
+	case "header":
+		name, h.scheme, _ = strings.Cut(name, ":")
+		if h.scheme = strings.TrimSpace(h.scheme); h.scheme != "" && !strings.HasSuffix(h.scheme, "=") {
+			h.scheme += " "
+		}
+		h.header = http.CanonicalHeaderKey(name)
+		return httpguts.ValidHeaderFieldName(name) && !slices.Contains(hopHeaders, h.header) &&
+			h.header != "Host" && h.header != "Content-Length"
+	}
+	return auth == "bearer" || auth == "basic"
+}
+
 func (h *httpAPI) Fields() []string {
-	if h.auth == "basic" {
+	if h.basicAuth {
 		return append([]string{"username"}, h.keyFields...)
 	}
 	return slices.Clone(h.keyFields)
@@ -159,7 +189,7 @@ func isUnambiguousPath(path string) bool {
 func overridesMethod(query string) bool {
 	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
 		escaped, _, _ := strings.Cut(pair, "=")
-		if name, err := url.QueryUnescape(escaped); err != nil || methodName.MatchString(name) {
+		if methodName.MatchString(unescapeLeniently(escaped)) {
 			return true
 		}
 	}
@@ -181,7 +211,7 @@ func (r httpRule) allows(method, escapedPath string) bool {
 		// Only the wildcard ** may match a segment that contains %2F, because servers disagree on
 		// whether %2F separates segments.
 		segment, err := url.PathUnescape(have[i])
-		if err != nil || strings.Contains(segment, "/") || segment != w && (w != "*" || segment == "") {
+		if err != nil || segment != w && (w != "*" || !isOneSegment(segment, i == len(have)-1)) {
 			return false
 		}
 	}
@@ -190,7 +220,7 @@ func (r httpRule) allows(method, escapedPath string) bool {
 
 func (h *httpAPI) allows(method, escapedPath string) bool {
 	path, err := url.PathUnescape(escapedPath)
-	return err == nil && isUnambiguousPath(path) && slices.Contains(httpMethods, method) &&
+	return err == nil && onlyDescends(path) && slices.Contains(httpMethods, method) &&
 		slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) })
 }
 
@@ -212,20 +242,33 @@ func (l *oneConn) Accept() (net.Conn, error) {
 
 func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure error) {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	closed := make(chan struct{})
+	closed, hijacked := make(chan struct{}), false
 	server := &http.Server{
 		ReadHeaderTimeout: loginTimeout, IdleTimeout: 5 * time.Minute, MaxHeaderBytes: 64 << 10,
 		DisableGeneralOptionsHandler: true, ErrorLog: log.New(io.Discard, "", 0),
 		BaseContext: func(net.Listener) context.Context { return ctx },
 		ConnState: func(_ net.Conn, state http.ConnState) {
-			if state == http.StateClosed {
+			if hijacked = state == http.StateHijacked; state == http.StateClosed {
 				close(closed)
 			}
 		},
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			var status int
-			if status, failure = h.serve(w, r, conn, job); failure == nil {
+			status, err := h.serve(w, r, conn, job)
+			failure = cmp.Or(err, failure)
+			switch {
+			case hijacked:
+				_ = conn.Close() // the WebSocket has usually closed it already
+				close(closed)
 				return
+			case status == statusSent:
+				return
+			case status == statusAborted:
+				// Abort the connection, so that the client can tell that the response is incomplete. In
+				// HTTP/1.0, closing it can mark the regular end of a body, so it is reset.
+				if tcp, ok := conn.(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
+					_ = tcp.SetLinger(0) // fails only if the connection is closed
+				}
+				panic(http.ErrAbortHandler)
 			}
 			if failure == errPass { // git sends its password only after it gets a WWW-Authenticate challenge
 				w.Header().Set("WWW-Authenticate", `Basic realm="hizo"`)
@@ -243,11 +286,11 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 	return failure
 }
 
-// authenticate looks for the job's password (Job.Pass) in the URL path and the headers. If the
+// authenticate looks for the job's password (Job.Pass) in the URL and the headers. If the
 // password is the first path segment, `root` is that segment with its leading slash. `path` is the
 // remaining path. Both are URL-escaped.
 func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok bool) {
-	path = r.URL.EscapedPath()
+	path = requestPath(r)
 	if job.Pass == "" {
 		return "", path, true
 	}
@@ -256,14 +299,16 @@ func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok 
 	}
 	inHeader := func(name string) bool {
 		value := r.Header.Get(name)
-		return job.acceptsPass(value[strings.LastIndexByte(value, ' ')+1:])
+		return job.acceptsPass(value[strings.LastIndexAny(value, " =")+1:])
 	}
 	user, password, _ := r.BasicAuth()
 	return "", path, job.acceptsPass(user) || job.acceptsPass(password) || inHeader(h.header) ||
-		slices.ContainsFunc(credentialHeaders, inHeader)
+		slices.ContainsFunc(credentialHeaders, inHeader) ||
+		h.parameter != "" && job.acceptsPass(r.URL.Query().Get(h.parameter))
 }
 
-// serve proxies one request, or returns the HTTP status and the error to report.
+// serve proxies one request. It returns the HTTP status and the error to respond with, or else
+// statusSent or statusAborted, and possibly an error to report.
 func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, job Job) (int, error) {
 	root, path, ok := h.authenticate(r, job)
 	switch {
@@ -271,14 +316,21 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusUnauthorized, errPass
 	case !strings.HasPrefix(r.RequestURI, "/"):
 		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
-	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket"):
-		return http.StatusNotImplemented, errors.New("the broker does not carry WebSockets")
 	case overridesMethod(r.URL.RawQuery):
-		return http.StatusForbidden, errors.New(
-			"the query is malformed, or has a parameter such as _method that overrides the method")
+		return http.StatusForbidden, errors.New("the query has a parameter such as _method that overrides the method")
+	case !slices.Contains(httpMethods, r.Method):
+		return http.StatusForbidden, errors.New("the broker forwards only the methods " + strings.Join(httpMethods, ", "))
+	case !onlyDescends(cmp.Or(strings.TrimPrefix(r.URL.Path, root), "/")):
+		return http.StatusForbidden, fmt.Errorf("the path %.200q could lead outside the allowed paths: "+
+			"it has a segment of dots, an empty segment, a control character or invalid UTF-8", path)
 	case !h.allows(r.Method, cmp.Or(path, "/")):
 		return http.StatusForbidden, fmt.Errorf(
 			"the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
+	}
+	webSocket := r.Method == http.MethodGet && r.ContentLength == 0 && isWebSocket(r.Header)
+	if webSocket && !h.allowsWebSocket(cmp.Or(path, "/")) {
+		return http.StatusForbidden, fmt.Errorf(
+			"the upstream does not allow a WebSocket at %.200q: its option allow needs a GET rule without **", path)
 	}
 	for name := range r.Header {
 		if plain := normalizeHeader(name); plain != normalizeHeader(h.header) && hasPrefix(plain, overrideHeaders) {
@@ -290,17 +342,37 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	if err != nil {
 		return http.StatusBadRequest, errors.New("the path is malformed")
 	}
-	target.RawQuery = r.URL.RawQuery
+	target.RawQuery, target.ForceQuery = h.requestQuery(r.URL.RawQuery), r.URL.ForceQuery
 	out := &http.Request{
 		Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength,
+	}
+	out.Header.Set("Accept-Encoding", "identity") // the length of a compressed echo would reveal the key (BREACH)
+	if out.Header["User-Agent"] == nil {
+		out.Header.Set("User-Agent", "") // or net/http would add its own
+	}
+	if httpguts.HeaderValuesContainsToken(r.Header["Te"], "trailers") {
+		out.Header.Set("Te", "trailers")
+	}
+	if webSocket {
+		out.Header["Connection"], out.Header["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
+		out.Header.Del("Sec-Websocket-Extensions") // compression would hide the key
 	}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
 		// The request body is streamed, so the upstream server may respond before all of it has
-		// been read. Tell net/http not to discard the unread body, and not to reuse the connection.
+		// been read. Tell net/http not to discard the unread body.
 		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
-		w.Header().Set("Connection", "close")
-		out.Body = io.NopCloser(r.Body)
+		if r.Header["Expect"] != nil && r.ProtoAtLeast(1, 1) {
+			w.WriteHeader(http.StatusContinue) // now, so that it cannot collide with a 1xx of the server
+		}
+		out.Trailer = h.requestHeader(r.Trailer, job)
+		out.Body = io.NopCloser(readerFunc(func(b []byte) (int, error) {
+			n, err := r.Body.Read(b)
+			if err == io.EOF && out.Trailer != nil {
+				maps.Copy(out.Trailer, h.requestHeader(r.Trailer, job))
+			}
+			return n, err
+		}))
 	} else if r.ContentLength > 0 {
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -308,53 +380,20 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		}
 		out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	}
-
-	var tried secret.Bytes
-	defer func() { tried.Wipe() }()
-	status := http.StatusServiceUnavailable
-	err = withCredential(r.Context(), job.Source, func(ctx context.Context, c *Credential) error {
-		key, err := h.key(c.Fields)
-		switch {
-		case err != nil:
-			return err
-		case tried.Len() == 0:
-			tried = key.Clone()
-		case tried.Equal(key):
-			return errRejected
-		case streamed:
-			status = http.StatusServiceUnavailable
-			w.Header().Set("Retry-After", "0")
-			return errors.New("the credential has just changed: send the request again")
-		}
-		// closing the connection also unblocks a write to a job that has stopped reading
-		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-		scrub := h.scrubber(c.Fields["username"], key)
-		defer scrub.wipe()
-		status = http.StatusBadGateway
-		resp, err := h.send(ctx, out, c.Fields["username"], key, scrub)
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		if resp.StatusCode == http.StatusUnauthorized {
-			status = http.StatusUnauthorized
-			return errRejected
-		}
-		return h.writeResponse(w, resp, scrub, r.Host, root)
-	})
-	return status, err
+	return (&exchange{
+		httpAPI: h, w: w, in: r, out: out, conn: conn, source: job.Source, pass: job.Pass, root: root, path: path,
+		streamed: streamed,
+	}).run()
 }
 
 // stripHeaders removes the headers that are not forwarded in either direction.
-func (h *httpAPI) stripHeaders(header http.Header) {
+func stripHeaders(header http.Header) {
 	for name := range strings.SplitSeq(strings.Join(header["Connection"], ","), ",") {
 		header.Del(strings.TrimSpace(name))
 	}
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
 		plain := normalizeHeader(name)
-		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) ||
-			slices.Contains(credentialHeaders, plain) ||
-			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") || hasPrefix(plain, forwardingHeaders)
+		return slices.Contains(hopHeaders, plain) || slices.Contains(credentialHeaders, plain)
 	})
 }
 
@@ -373,14 +412,28 @@ func hasPrefix(s string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
 }
 
+// requestHeader returns the headers or trailers that the server gets.
 func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	header := from.Clone()
-	h.stripHeaders(header)
-	maps.DeleteFunc(header, func(_ string, values []string) bool {
-		return job.Pass != "" && strings.Contains(strings.Join(values, ""), job.Pass)
+	stripHeaders(header)
+	own := normalizeHeader(h.header)
+	maps.DeleteFunc(header, func(name string, values []string) bool {
+		plain := normalizeHeader(name)
+		return plain == own || hasPrefix(plain, forwardingHeaders) || hasPrefix(plain, overrideHeaders) ||
+			job.Pass != "" && strings.Contains(strings.Join(values, ""), job.Pass)
 	})
-	header.Set("Accept-Encoding", "identity")
 	return header
+}
+
+// requestQuery removes the parameter that carries the key from a query, and keeps all other bytes.
+func (h *httpAPI) requestQuery(query string) string {
+	if h.parameter == "" {
+		return query
+	}
+	return strings.Join(slices.DeleteFunc(strings.Split(query, "&"), func(pair string) bool {
+		name, _, _ := strings.Cut(pair, "=")
+		return unescapeLeniently(name) == h.parameter
+	}), "&")
 }
 
 func (h *httpAPI) key(fields map[string]secret.Bytes) (secret.Bytes, error) {
@@ -403,20 +456,23 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber returns a scrubber that masks the API key in responses. With Basic authentication, it
-// also masks the base64-encoded "user:key" string.
-func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
-	if h.auth == "basic" {
+// scrubber returns a scrubber for the API key, and for the form in which the server receives it.
+func (h *httpAPI) scrubber(user, key secret.Bytes) *scrubber {
+	switch {
+	case h.basicAuth:
 		return newScrubber(key.Reveal(), h.basic(user, key))
+	case h.parameter != "":
+		return newScrubber(key.Reveal(), []byte(url.QueryEscape(string(key.Reveal()))))
 	}
 	return newScrubber(key.Reveal())
 }
 
-// send sends a copy of the request with the API key added. It does not follow redirects.
-func (h *httpAPI) send(
-	ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber,
-) (*http.Response, error) {
+// send sends a copy of the request with the API key added. It does not follow redirects. An error
+// may quote the server, so the caller must scrub it.
+func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.Bytes) (*http.Response, error) {
+	trailer := r.Trailer // not copied, because its values arrive with the end of the body
 	r = r.Clone(ctx)
+	r.Trailer = trailer
 	if r.GetBody != nil {
 		r.Body, _ = r.GetBody() // cannot fail: the body is in memory
 	}
@@ -431,77 +487,22 @@ func (h *httpAPI) send(
 	case http.MethodGet, http.MethodDelete, http.MethodOptions:
 		r.Close = r.ContentLength != 0
 	}
-	switch value := string(key.Reveal()); h.auth {
-	case "basic":
-		r.Header.Set(h.header, "Basic "+string(h.basic(user, key)))
-	case "bearer":
-		r.Header.Set(h.header, "Bearer "+value)
+	switch value := string(key.Reveal()); {
+	case h.basicAuth:
+		r.Header.Set(h.header, h.scheme+string(h.basic(user, key)))
+	case h.parameter != "":
+		if r.URL.RawQuery != "" {
+			r.URL.RawQuery += "&"
+		}
+		r.URL.RawQuery += h.parameter + "=" + url.QueryEscape(value)
 	default:
-		r.Header.Set(h.header, value)
+		r.Header.Set(h.header, h.scheme+value)
 	}
 	resp, err := h.transport.RoundTrip(r)
 	if err != nil {
-		return nil, fmt.Errorf("no response from %s: %s", h.base.Host, scrub.text(err.Error()))
+		return nil, fmt.Errorf("no response from %s: %w", h.base.Host, err)
 	}
 	return resp, nil
-}
-
-// writeResponse forwards the upstream server's response, with the API key masked. It returns an
-// error only if it has written nothing.
-func (h *httpAPI) writeResponse(
-	w http.ResponseWriter, resp *http.Response, scrub scrubber, host, root string,
-) (err error) {
-	body, header := io.Reader(resp.Body), resp.Header
-	encoding := strings.Join(header["Content-Encoding"], ",")
-	if encoding == "gzip" {
-		if body, err = gzip.NewReader(body); err == io.EOF {
-			body, err = http.NoBody, nil
-		}
-		header.Del("Content-Encoding")
-		header.Del("Content-Length")
-	}
-	if err != nil || resp.StatusCode < 200 || !slices.Contains([]string{"", "identity", "gzip"}, encoding) {
-		return errors.New("the server responds in an encoding that the broker can't search for the credential")
-	}
-	h.stripHeaders(header)
-	w.Header()["Content-Type"] = nil // disable net/http's content sniffing
-	for name, values := range header {
-		if scrub.inName(name) {
-			continue
-		}
-		for _, value := range values {
-			switch value = scrub.text(value); name {
-			case "Location":
-				if to, err := resp.Request.URL.Parse(value); err == nil {
-					value = to.String()
-					if rest, ok := strings.CutPrefix(value, h.base.String()+"/"); ok {
-						value = root + "/" + strings.TrimLeft(rest, "/")
-					}
-				}
-			case "Link":
-				value = strings.ReplaceAll(value, "<"+h.base.String()+"/", "<http://"+host+root+"/")
-			}
-			w.Header().Add(name, value)
-		}
-	}
-	w.WriteHeader(resp.StatusCode)
-	flush := http.NewResponseController(w).Flush
-	if resp.ContentLength < 0 {
-		// Send the headers now, because the first event of a streamed response may take a long
-		// time. If the flush fails, the next write reports the error.
-		_ = flush()
-	}
-	err = scrub.copy(func(b []byte) error {
-		if _, err := w.Write(b); err != nil {
-			return err
-		}
-		return flush()
-	}, body)
-	if err != nil {
-		// abort the connection, so that the client can tell that the response is incomplete
-		panic(http.ErrAbortHandler)
-	}
-	return nil
 }
 
 func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error) {
@@ -542,8 +543,9 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 	warn(echoed || wrongEchoed,
 		"The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
 	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
-	warn(h.ranges,
-		"With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognize.")
+	warn(h.parameter != "", "The key is sent in the URL, which servers and proxies often log.")
+	warn(key.Len() >= minScrubbed && !looksRandom(key.Reveal()),
+		"The key is short or does not look random, so it may occur in ordinary data. Downloads that contain it fail: use a random key.")
 	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.",
 		minScrubbed)
 	for _, r := range h.rules {
@@ -566,9 +568,9 @@ func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes
 	}
 	scrub := h.scrubber(user, key)
 	defer scrub.wipe()
-	resp, err := h.send(ctx, r, user, key, scrub)
+	resp, err := h.send(ctx, r, user, key)
 	if err != nil {
-		return 0, false, err
+		return 0, false, errors.New(scrub.text(err.Error()))
 	}
 	defer resp.Body.Close()
 	// after a read error, still search the part that was read

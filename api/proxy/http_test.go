@@ -3,7 +3,6 @@ package proxy
 import (
 	"bufio"
 	"cmp"
-	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -22,18 +21,18 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"time"
 
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // startAPI starts an HTTPS server that requires the canary secret as its API key, and returns the
-// upstream options for that server.
+// upstream options for that server. In the header X-Any, it accepts any key.
 func startAPI(t *testing.T, http2 bool, handle http.HandlerFunc) map[string]string {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); user+":"+password != "job:"+canary &&
-			r.Header.Get("Authorization") != "Bearer "+canary && r.Header.Get("X-Own") != canary {
-			w.WriteHeader(http.StatusUnauthorized)
+			r.Header.Get("Authorization") != "Bearer "+canary && r.Header.Get("X-Own") != canary &&
+			r.Header["X-Any"] == nil {
+			http.Error(w, "the server rejects this key", http.StatusUnauthorized)
 			return
 		}
 		handle(w, r)
@@ -133,7 +132,6 @@ func TestHTTPDestination(t *testing.T) {
 			t.Errorf("%s: %s", line, got)
 		}
 	}
-	says(t, raw(t, b, "GET /models", bearer, "Upgrade: websocket"), "501")
 	equal(t, "credentials", b.acquired.Load(), 0)
 
 	for _, shown := range []string{
@@ -168,11 +166,6 @@ func TestHTTPEchoes(t *testing.T) {
 			w.WriteHeader(http.StatusEarlyHints)
 			w.Header().Set("Set-Cookie", "session="+canary[:12])
 			w.Header().Set(http.TrailerPrefix+"X-Late", key)
-		case "gzip", "br":
-			w.Header().Set("Content-Encoding", path.Base(r.URL.Path))
-			z := gzip.NewWriter(w)
-			io.WriteString(z, key)
-			z.Close()
 		case "malformed":
 			conn, _, _ := w.(http.Hijacker).Hijack()
 			fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\n%s\r\n\r\n", key)
@@ -181,32 +174,32 @@ func TestHTTPEchoes(t *testing.T) {
 			fmt.Fprintf(w, "%x %s %s %s", key, url.QueryEscape(key), base64.StdEncoding.EncodeToString([]byte(key)),
 				strings.ReplaceAll(key, "/", `\/`))
 		default:
-			http.ServeContent(w, r, "", time.Time{}, strings.NewReader(key))
+			io.WriteString(w, key)
 		}
 	})
 	for _, auth := range []string{"bearer", "basic"} {
-		p := build(t, "http", options, "auth", auth)
+		p := build(t, "http", options, "auth", auth, "allow", "* /models/**")
 		b := startBroker(t, p, login("job", canary))
-		for _, way := range []string{"body", "headers", "gzip", "malformed"} {
-			says(t, raw(t, b, "GET /models/"+way, bearer, "Range: bytes=0-20", "Accept-Encoding: gzip", "TE: trailers"),
-				"*************")
+		for _, way := range []string{"body", "headers", "malformed"} {
+			says(t, raw(t, b, "POST /models/"+way, bearer, "TE: trailers"), "*************")
+			says(t, b.reports(), "masked")
 		}
-		got, err := fetch(t.Context(), "GET", b.url+"/models/encoded", "")
+		got, err := fetch(t.Context(), "POST", b.url+"/models/encoded", "")
 		must(t, err)
 		for form := range strings.FieldsSeq(got) {
 			equal(t, auth+" is hidden in "+form, len(form) < 8 || strings.Contains(form, "********"), true)
 		}
-		says(t, raw(t, b, "GET /models/br", bearer), "502")
 		says(t, warnings(t, p, login("job", canary)), "repeats the key")
 	}
 }
 
 func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
-	passed := func(text string) (out string) {
+	passed := func(text string) string {
+		var out strings.Builder
 		from := io.MultiReader(iotest.OneByteReader(strings.NewReader(text)), iotest.ErrReader(io.ErrUnexpectedEOF))
-		equal(t, "error", newScrubber([]byte(canary)).copy(func(b []byte) error { out += string(b); return nil }, from),
+		equal(t, "error", newScrubber([]byte(canary)).copy(&out, from, func(span) error { return nil }),
 			io.ErrUnexpectedEOF)
-		return out
+		return out.String()
 	}
 	lead := strings.Repeat(".", 200)
 	equal(t, "a value in single bytes", passed(lead+canary+canary+"\n"), lead+strings.Repeat("*", 2*len(canary))+"\n")
@@ -229,14 +222,15 @@ func TestHTTPCheck(t *testing.T) {
 	})
 	equal(t, "warnings", warnings(t, build(t, "http", options), login("job", canary+"\n")), "")
 	for want, change := range map[string][]string{
-		"not proven": {"check", "/none"}, "in pieces": {"ranges", "yes"}, "also allows": {"allow", "GET /**"},
+		"not proven": {"check", "/none"}, "also allows": {"allow", "GET /**"},
 		"By its name": {"allow", "POST /app/*/access_tokens"},
 	} {
 		says(t, warnings(t, build(t, "http", options, change...), login("job", canary)), want)
 	}
 	for _, change := range [][]string{
 		{"url", "http://a"}, {"url", "https://u:p@a"}, {"url", "https://a?k"}, {"allow", ""}, {"allow", "TRACE /a"},
-		{"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"},
+		{"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"}, {"auth", "header:Host"}, {"auth", "query:a&b"},
+		{"auth", "bearer:a"}, {"links", "a"}, {"links", "/**/a"},
 	} {
 		_, err := New("http", with(options, change...))
 		says(t, err, "option "+change[0])

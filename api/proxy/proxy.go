@@ -74,6 +74,9 @@ type Source interface {
 	// Rejected is called when the upstream server has also rejected the newer credential from the
 	// second Acquire call.
 	Rejected()
+	// Withheld is called when the server has sent the credential, so that the job did not get the
+	// server's bytes. The text names the request and what the job got instead. It has no secret.
+	Withheld(what string)
 }
 
 // Credential is a version of a secret, held for one session or request.
@@ -83,6 +86,19 @@ type Credential struct {
 	Drain   <-chan struct{} // closing this channel terminates the session as soon as it is idle; may be nil
 	End     <-chan struct{} // closing this channel terminates the session immediately; may be nil
 	Release func()          // called exactly once, when the credential is no longer in use
+}
+
+// untilEnd returns a context that is also canceled when c.End is closed.
+func (c *Credential) untilEnd(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-c.End:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
 }
 
 // Finding is one result of Check.
@@ -128,15 +144,8 @@ func New(kind string, given map[string]string) (Protocol, error) {
 // canceled when Credential.End is closed.
 func withCredential(ctx context.Context, source Source, use func(context.Context, *Credential) error) error {
 	try := func(c *Credential) error {
-		ctx, cancel := context.WithCancel(ctx)
+		ctx, cancel := c.untilEnd(ctx)
 		defer cancel()
-		go func() {
-			select {
-			case <-c.End:
-				cancel()
-			case <-ctx.Done():
-			}
-		}()
 		return use(ctx, c)
 	}
 	held, err := source.Acquire(ctx, nil)

@@ -4,65 +4,115 @@ import (
 	"bytes"
 	"io"
 	"slices"
+	"strings"
+	"unicode"
 
 	"github.com/hizo/hizo/api/name/spelling"
 )
 
-// minScrubbed is the minimum length in bytes that an encoding of a secret must have to be masked.
-// Masking shorter strings would corrupt ordinary data that happens to match.
+// minScrubbed is the minimum length in bytes that an encoding of a secret must have to be searched
+// for. Shorter strings occur in too much ordinary data.
 const minScrubbed = 8
 
-// scrubber masks a secret value wherever it occurs in data. It holds the value's encodings, longest
-// first. It overwrites each match with asterisks, so the length of the data does not change.
-type scrubber [][]byte
+// scrubber finds a secret value in data, and overwrites each match with asterisks.
+type scrubber struct {
+	forms   [][]byte         // the value's encodings, longest first
+	classes [classCount]bool // the classes of bytes that occur in the forms
+}
 
-func newScrubber(values ...[]byte) scrubber {
-	var s, all scrubber
+// Classes of bytes. The timing of a stream can reveal which classes a secret uses, so they are
+// coarse.
+const (
+	classToken = iota // letters, digits, and the punctuation of common keys and their encodings
+	classPunctuation
+	classSpace
+	classControl
+	classNonASCII
+	classCount
+)
+
+func classOf(b byte) int {
+	switch r := rune(b); {
+	case r > unicode.MaxASCII:
+		return classNonASCII
+	case unicode.IsControl(r):
+		return classControl
+	case r == ' ':
+		return classSpace
+	case unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune(`-_.~+/=%\`, r):
+		return classToken
+	}
+	return classPunctuation
+}
+
+// newScrubber returns a scrubber for values of at most maxKey bytes and their common encodings.
+func newScrubber(values ...[]byte) *scrubber {
+	var all [][]byte
 	for _, value := range values {
 		all = append(append(all, spelling.Of(value)...), bytes.Clone(value),
 			bytes.ReplaceAll(value, []byte("/"), []byte(`\/`)))
 	}
+	s := new(scrubber)
 	for _, form := range all {
-		if len(form) < minScrubbed || slices.ContainsFunc(s, func(have []byte) bool {
+		if len(form) < minScrubbed || slices.ContainsFunc(s.forms, func(have []byte) bool {
 			return bytes.Equal(have, form)
 		}) {
 			clear(form)
 			continue
 		}
-		s = append(s, form)
+		s.forms = append(s.forms, form)
 	}
-	slices.SortFunc(s, func(a, b []byte) int { return len(b) - len(a) })
+	slices.SortFunc(s.forms, func(a, b []byte) int { return len(b) - len(a) })
+	s.classes[classToken] = true
+	for _, value := range values { // an encoding adds only bytes of classToken
+		for _, b := range value {
+			s.classes[classOf(b)] = true
+		}
+	}
 	return s
 }
 
-func (s scrubber) wipe() {
-	for _, form := range s {
+func (s *scrubber) wipe() {
+	for _, form := range s.forms {
 		clear(form)
 	}
 }
 
-func (s scrubber) mask(b []byte) []byte {
-	for _, form := range s {
-		for rest := b; ; {
-			at := bytes.Index(rest, form)
-			if at < 0 {
-				break
-			}
-			for i := range form {
-				rest[at+i] = '*'
-			}
-			rest = rest[at+len(form):]
-		}
+// margin returns how many bytes a match can extend before or after any one of its bytes.
+func (s *scrubber) margin() int {
+	if len(s.forms) == 0 {
+		return 0
 	}
-	return b
+	return len(s.forms[0]) - 1
 }
 
-func (s scrubber) text(t string) string { return string(s.mask([]byte(t))) }
+// mask overwrites each match in b, and calls found with its position and length.
+func (s *scrubber) mask(b []byte, found func(at, length int)) {
+	for _, form := range s.forms {
+		for at := 0; ; at += len(form) {
+			next := bytes.Index(b[at:], form)
+			if next < 0 {
+				break
+			}
+			at += next
+			for i := range form {
+				b[at+i] = '*'
+			}
+			found(at, len(form))
+		}
+	}
+}
+
+func (s *scrubber) text(t string) string {
+	b := []byte(t)
+	s.mask(b, func(int, int) {})
+	return string(b)
+}
 
 // inName reports whether a header name contains the secret value. It ignores case, because HTTP
 // does not preserve the case of header names.
-func (s scrubber) inName(name string) bool {
-	for _, form := range s {
+func (s *scrubber) inName(name string) bool {
+	for _, form := range s.forms {
 		for at := range len(name) - len(form) + 1 {
 			if bytes.EqualFold([]byte(name[at:at+len(form)]), form) {
 				return true
@@ -72,31 +122,111 @@ func (s scrubber) inName(name string) bool {
 	return false
 }
 
-// copy copies a stream and masks the secret value in it. The value must have no line break and at
-// most maxKey bytes.
-//
-// The last bytes of an incomplete line are held back until more data arrives, because they could be
-// the start of the secret. They are held back even if they do not resemble the secret. Otherwise a
-// job could have the server echo guesses, and the delay would reveal which guesses match.
-func (s scrubber) copy(write func([]byte) error, from io.Reader) error {
-	buffer := bulkBuffers.Get().(*bulkBuffer)
-	defer bulkBuffers.Put(buffer)
-	for held := 0; ; {
-		n, err := from.Read(buffer[held:])
-		b := s.mask(buffer[:held+n])
-		ready := len(b)
-		if err != io.EOF && len(s) > 0 {
-			ready = max(0, len(b)-len(s[0])+1)
-			ready += bytes.LastIndexAny(b[ready:], "\r\n") + 1
-		}
-		if err := write(b[:ready]); err != nil {
-			return err
-		}
-		if err == io.EOF {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		held = copy(b, b[ready:])
+// undecided returns how many bytes at the end of b could be the start of a match, judging only by
+// their classes. That is usually the last word. The bytes are not compared with the secret:
+// otherwise a job could have the server echo guesses, and the delay would reveal which ones match.
+func (s *scrubber) undecided(b []byte) (n int) {
+	for n < min(len(b), s.margin()) && s.classes[classOf(b[len(b)-1-n])] {
+		n++
 	}
+	return n
+}
+
+// scan returns a reader of `from` with the secret masked. It calls found with the position of each
+// match in the stream, before it returns any byte of the match. An error from found ends the stream.
+// The caller must close the reader.
+func (s *scrubber) scan(from io.Reader, found func(match span) error) *scanner {
+	return &scanner{scrub: s, from: from, found: found, buffer: bulkBuffers.Get().(*bulkBuffer)}
+}
+
+// scanner is a stream in which a secret is masked. If the stream fails, its undecided bytes are
+// never returned.
+type scanner struct {
+	scrub *scrubber
+	from  io.Reader
+	found func(span) error
+
+	buffer      *bulkBuffer
+	ready, held []byte // the parts of the buffer that can be returned, and that are undecided
+	offset      int64  // position of `held` in the stream
+	err         error  // returned after `ready`
+}
+
+// fill reads until there are bytes to return, or until the stream ends.
+func (c *scanner) fill() {
+	for len(c.ready) == 0 && c.err == nil {
+		n, more := copy(c.buffer[:], c.held), 0
+		more, c.err = c.from.Read(c.buffer[n:])
+		b := c.buffer[:n+more]
+		var stop error
+		c.scrub.mask(b, func(at, length int) {
+			if first := c.offset + int64(at); stop == nil {
+				stop = c.found(span{first, first + int64(length) - 1})
+			}
+		})
+		if stop != nil {
+			c.err = stop
+			return
+		}
+		ready := len(b)
+		if c.err != io.EOF {
+			ready -= c.scrub.undecided(b)
+		}
+		c.ready, c.held, c.offset = b[:ready], b[ready:], c.offset+int64(ready)
+	}
+}
+
+func (c *scanner) Read(b []byte) (int, error) {
+	if c.fill(); len(c.ready) == 0 {
+		return 0, c.err
+	}
+	n := copy(b, c.ready)
+	c.ready = c.ready[n:]
+	return n, nil
+}
+
+// WriteTo lets io.Copy work without a second buffer.
+func (c *scanner) WriteTo(w io.Writer) (total int64, err error) {
+	for c.fill(); len(c.ready) > 0; c.fill() {
+		n, err := w.Write(c.ready)
+		if c.ready, total = nil, total+int64(n); err != nil {
+			return total, err
+		}
+	}
+	if c.err == io.EOF {
+		return total, nil
+	}
+	return total, c.err
+}
+
+func (c *scanner) close() { bulkBuffers.Put(c.buffer) }
+
+// copy copies a stream with the secret masked. See scan for found.
+func (s *scrubber) copy(to io.Writer, from io.Reader, found func(match span) error) error {
+	masked := s.scan(from, found)
+	defer masked.close()
+	_, err := masked.WriteTo(to)
+	return err
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
+
+// looksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long, and
+// often changes between digits, lowercase and uppercase letters. Words, numbers and names do not.
+func looksRandom(key []byte) bool {
+	changes := 0
+	for i := 1; i < len(key); i++ {
+		a, b := rune(key[i-1]), rune(key[i])
+		if unicode.IsLower(a) && unicode.IsUpper(b) || unicode.IsDigit(a) && unicode.IsLetter(b) ||
+			unicode.IsLetter(a) && unicode.IsDigit(b) {
+			changes++
+		}
+	}
+	return len(key) >= 16 && changes >= 4
 }

@@ -59,7 +59,7 @@ type Config struct {
 	IsDownload func(*http.Request) bool
 	// Relay is for a proxy that streams all responses to its client without holding them. Bodies
 	// have no size limit, headers may have 256 KiB, HTTP/2 is enabled, and requests take their
-	// slots from a separate, larger pool.
+	// slots from a separate, larger pool. The body of a 101 response is also an io.Writer.
 	Relay bool
 }
 
@@ -126,6 +126,14 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	succeeded := response.StatusCode == http.StatusOK || response.StatusCode == http.StatusPartialContent
 	if download := succeeded && t.config.IsDownload != nil && t.config.IsDownload(r); !download && !t.config.Relay {
 		b.Reader = &limitedReader{from: response.Body, left: cmp.Or(t.config.MaxBody, defaultMaxBody)}
+	}
+	if conn, ok := response.Body.(io.Writer); ok && t.config.Relay { // the status is 101
+		context.AfterFunc(ctx, func() { _ = b.closer.Close() }) // net/http no longer watches the context
+		response.Body = struct {
+			io.ReadCloser
+			io.Writer
+		}{b, conn}
+		return response, nil
 	}
 	response.Body = b
 	return response, nil

@@ -37,9 +37,9 @@ type Handle struct {
 	execution string
 	check     bool
 
-	// counts of connections and of rejected logins since the Handle was created
-	connections, rejected atomic.Uint64
-	unrecorded            atomic.Bool
+	// counts since the Handle was created
+	connections, rejected, withheld atomic.Uint64
+	unrecorded                      atomic.Bool
 }
 
 // New returns a handle without contacting the cluster. The execution argument identifies the job's
@@ -151,6 +151,13 @@ func (h *Handle) LoginRejected() {
 	h.unrecorded.Store(true)
 }
 
+// ResponseWithheld counts a response that was masked or failed because it contained the credential.
+// It returns the count so far.
+func (h *Handle) ResponseWithheld() uint64 {
+	defer h.unrecorded.Store(true)
+	return h.withheld.Add(1)
+}
+
 // Run reports changed connection counts to the audit log every 10 seconds. When ctx is done, it
 // sends a final report, with a timeout of 5 seconds. It returns the error of that final report, or
 // nil if the counts were audited.
@@ -183,7 +190,7 @@ func (h *Handle) report(ctx context.Context) error {
 func (h *Handle) record(ctx context.Context, connections uint64, opening bool) error {
 	_, err := h.cluster.Upstreams().RecordConnections(ctx, &hizov1.RecordConnectionsRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections,
-		RejectedLogins: h.rejected.Load(), Opening: opening,
+		RejectedLogins: h.rejected.Load(), WithheldResponses: h.withheld.Load(), Opening: opening,
 	})
 	return err
 }

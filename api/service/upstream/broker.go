@@ -145,6 +145,9 @@ func (s *Service) RecordConnections(
 	if req.GetRejectedLogins() > 0 {
 		detail += fmt.Sprint(", logins that the server rejected ", req.GetRejectedLogins())
 	}
+	if req.GetWithheldResponses() > 0 {
+		detail += fmt.Sprint(", responses with the credential withheld ", req.GetWithheldResponses())
+	}
 	if _, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: u.Prepare, Reason: req.GetExecution(), Detail: detail,
 		Body: func(a *gate.Attempt) (fsm.Body, error) { return nil, u.CheckUsable(a) },

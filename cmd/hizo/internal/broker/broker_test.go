@@ -37,7 +37,7 @@ func TestBroker(t *testing.T) {
 		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "rejected": testRejected,
 		"withdrawn": testWithdrawn,
 		"tokens":    testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved,
-		"narrowed": testNarrowed, "ports": testPorts,
+		"withheld": testWithheld, "narrowed": testNarrowed, "ports": testPorts,
 	} {
 		all.Go(func() {
 			t.Run(n, func(t *testing.T) {
@@ -222,6 +222,25 @@ func testMoved(s *stage) {
 	s.equal(seen[1].Load(), "Bearer password-2")
 	_, err := late.Acquire(s.Context(), nil)
 	s.has(err, "has changed")
+}
+
+// Every response that contains the credential is reported to the user and in the audit log.
+func testWithheld(s *stage) {
+	notes := make(chan string, 100)
+	s.cfg.Note = func(format string, args ...any) { notes <- fmt.Sprintf(format, args...) }
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"password-1":2}`)
+	}))
+	defer server.Close()
+	s.put.Kind, s.put.Options = "http", map[string]string{"url": server.URL, "tls": "disable", "allow": "POST /a"}
+	s.putUpstream()
+	for range withheldBurst + 1 {
+		must(http.Post(s.field("url")+"/a", "", nil)).Body.Close()
+	}
+	s.equal(s.Close(s.Context()), nil)
+	s.equal(len(notes), withheldBurst+1)
+	s.equal(<-notes, `hizo: ml/withheld: the response to POST "/a" contains the credential, which was masked`)
+	s.has(s.records(), fmt.Sprint("responses with the credential withheld ", withheldBurst+1))
 }
 
 // A session that is never idle is still closed after access to its database is revoked.

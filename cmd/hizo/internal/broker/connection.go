@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/proxy"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 const (
@@ -18,6 +19,7 @@ const (
 	// making logins fail.
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
+	withheldBurst         = 20 // number of withheld responses that are each reported at once
 )
 
 // connection is an accepted connection of a job. It implements proxy.Source.
@@ -74,6 +76,23 @@ func (c *connection) Acquire(ctx context.Context, rejected *proxy.Credential) (*
 
 // Rejected implements proxy.Source.
 func (c *connection) Rejected() { c.u.handle.LoginRejected() }
+
+// Withheld implements proxy.Source. A job can cause any number of calls, so after a burst they are
+// reported together.
+func (c *connection) Withheld(what string) {
+	u := c.u
+	if u.handle.ResponseWithheld() <= withheldBurst {
+		u.b.cfg.Note("hizo: %s: %s", u.name, what)
+		return
+	}
+	if u.unreportedWithheld.Add(1) == 1 {
+		u.b.working.Go(func() {
+			values.Sleep(u.b.baseCtx, failureReportInterval)
+			u.b.cfg.Note("hizo: %s: %s (such responses since the last report: %d)",
+				u.name, what, u.unreportedWithheld.Swap(0))
+		})
+	}
+}
 
 // begin starts a session with the current credential.
 func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*proxy.Credential, *credential, error) {

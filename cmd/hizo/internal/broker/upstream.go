@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -21,6 +22,8 @@ type upstream struct {
 	name   name.Upstream
 	handle *upstreams.Handle
 	due    chan struct{} // signaled when the credential may be outdated
+
+	unreportedWithheld atomic.Uint64 // see connection.Withheld
 
 	// unix and tcp are the connection details of the two listeners. Each is nil until its listener
 	// is opened. Both are guarded by b.opening.

@@ -1,0 +1,323 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// Results of serve that are not the status of an error response.
+const (
+	statusSent    = -1 // the job has the server's response
+	statusAborted = -2 // the job has a part of the response, so its connection must be aborted
+)
+
+var errWithheld = errors.New("the response contains the upstream's credential, so the broker withholds it: " +
+	"if the credential also occurs in ordinary data, replace it with a random one")
+
+// exchange is one allowed request of a job, and the response to it.
+type exchange struct {
+	*httpAPI
+	w          http.ResponseWriter
+	in, out    *http.Request // the job's request, and the request for the server without the key
+	conn       net.Conn
+	source     Source
+	pass       string
+	root, path string // see authenticate
+	streamed   bool   // the request's body is not buffered, so it can be sent only once
+
+	// The following fields belong to the current credential.
+	ctx       context.Context
+	user, key secret.Bytes
+	scrub     *scrubber
+
+	started bool // the job has received the response's headers
+	masked  bool // the masking of the key has been reported
+}
+
+// response is the server's response, and the function that copies its body to the job.
+type response struct {
+	*http.Response
+	copyBody func(to io.Writer) error
+}
+
+// run forwards the request. If the server responds with 401 and there is a newer key, it tries that
+// key once. The results are those of serve.
+func (x *exchange) run() (status int, err error) {
+	c, err := x.source.Acquire(x.in.Context(), nil)
+	if err != nil {
+		return http.StatusServiceUnavailable, err
+	}
+	fresh, status, err := x.attempt(c, true)
+	if fresh != nil {
+		_, status, err = x.attempt(fresh, false)
+	}
+	return status, err
+}
+
+// attempt forwards the request with one credential, and releases it. If `refresh` is true, it may
+// instead return a newer credential to try.
+func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, status int, err error) {
+	defer c.Release()
+	if x.key, err = x.httpAPI.key(c.Fields); err != nil {
+		return nil, http.StatusServiceUnavailable, err
+	}
+	ctx, cancel := c.untilEnd(x.in.Context())
+	defer cancel()
+	// closing the connection also unblocks a write to a job that has stopped reading
+	defer context.AfterFunc(ctx, func() { _ = x.conn.Close() })()
+	x.ctx, x.user = ctx, c.Fields["username"]
+	x.scrub = x.scrubber(x.user, x.key)
+	defer x.scrub.wipe()
+
+	resp, err := x.fetch()
+	if err != nil {
+		return nil, http.StatusBadGateway, x.scrubError(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusUnauthorized && refresh {
+		if fresh, err = x.newerCredential(c); fresh != nil || err != nil {
+			return fresh, http.StatusServiceUnavailable, err
+		}
+	}
+	rejected := x.judgeLogin(resp.StatusCode)
+	if rejected {
+		x.source.Rejected()
+	}
+	if resp.StatusCode == http.StatusSwitchingProtocols {
+		err = x.relayWebSocket(resp.Response)
+	} else {
+		err = x.respond(resp)
+	}
+	switch {
+	case err == nil && rejected:
+		return nil, statusSent, errRejected
+	case err == nil:
+		return nil, statusSent, nil
+	case ctx.Err() != nil: // the job has disconnected, or has lost its access
+		return nil, statusAborted, nil
+	case x.started:
+		return nil, statusAborted, fmt.Errorf("the response to %s is incomplete: %w", x, x.scrubError(err))
+	}
+	return nil, http.StatusBadGateway, x.scrubError(err)
+}
+
+// String names the request in messages.
+func (x *exchange) String() string {
+	return fmt.Sprintf("%s %.200q", x.in.Method, x.scrub.text(x.path))
+}
+
+// scrubError masks the key in an error, which may quote a malformed response.
+func (x *exchange) scrubError(err error) error { return errors.New(x.scrubText(err.Error())) }
+
+// newerCredential returns a credential with another key than the rejected one, or nil.
+func (x *exchange) newerCredential(rejected *Credential) (*Credential, error) {
+	fresh, err := x.source.Acquire(x.ctx, rejected)
+	if err != nil {
+		return nil, fmt.Errorf("%w, and no newer one is available: %w", errRejected, err)
+	}
+	key, err := x.httpAPI.key(fresh.Fields)
+	if err == nil && !key.Equal(x.key) {
+		if !x.streamed {
+			return fresh, nil
+		}
+		x.w.Header().Set("Retry-After", "0")
+		err = errors.New("the credential has just changed: send the request again")
+	}
+	fresh.Release()
+	return nil, err
+}
+
+// success identifies a request that the server has accepted.
+type success struct {
+	key, path uint64 // hashes
+	at        time.Time
+}
+
+var hashSeed = maphash.MakeSeed()
+
+// judgeLogin reports whether a status means that the server rejects the key. Servers also respond
+// with 401 for a resource that is missing or forbidden. That is assumed if the server has accepted
+// the key for another path within the last minute.
+func (x *exchange) judgeLogin(status int) (rejected bool) {
+	now := success{maphash.Bytes(hashSeed, x.key.Reveal()), maphash.String(hashSeed, x.path), time.Now()}
+	if status < 300 {
+		x.lastSuccess.Store(&now)
+	}
+	last := x.lastSuccess.Load()
+	return status == http.StatusUnauthorized &&
+		(last == nil || last.key != now.key || last.path == now.path || now.at.Sub(last.at) > time.Minute)
+}
+
+// roundTrip sends a request to the server, and forwards informational responses such as 103.
+func (x *exchange) roundTrip(r *http.Request) (*http.Response, error) {
+	var mu sync.Mutex // the callback runs in another goroutine, even after a canceled call returns
+	forward := x.in.ProtoAtLeast(1, 1) && !x.started
+	defer func() {
+		mu.Lock()
+		defer mu.Unlock()
+		forward = false
+	}()
+	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if forward && status != http.StatusContinue {
+			maps.Copy(x.w.Header(), x.responseHeader(http.Header(header)))
+			x.w.WriteHeader(status)
+			clear(x.w.Header())
+		}
+		return nil
+	}}
+	return x.send(httptrace.WithClientTrace(x.ctx, trace), r, x.user, x.key)
+}
+
+// whole returns a response whose body is forwarded from beginning to end.
+func (x *exchange) whole(resp *http.Response) response {
+	if codings := contentCodings(resp.Header); len(codings) > 0 {
+		return response{resp, func(to io.Writer) error { return x.copyEncoded(to, resp.Body, codings) }}
+	}
+	rewrite, found := x.linkRewriter(resp), x.reportMask
+	if rewrite == nil {
+		if x.isDownload(resp) {
+			found = x.withhold
+		}
+		return response{resp, func(to io.Writer) error { return x.scrub.copy(to, resp.Body, found) }}
+	}
+	resp.ContentLength = -1
+	deleteHeaders(resp.Header, "Content-Length", "Accept-Ranges", "Repr-Digest", "Digest")
+	deleteHeaders(resp.Header, contentDigests...)
+	return response{resp, func(to io.Writer) error {
+		masked := x.scrub.scan(resp.Body, found)
+		defer masked.close()
+		return rewrite(to, masked)
+	}}
+}
+
+func deleteHeaders(header http.Header, names ...string) {
+	for _, name := range names {
+		header.Del(name)
+	}
+}
+
+// mediaType returns a response's content type in lowercase, without parameters.
+func mediaType(header http.Header) string {
+	media, _, _ := strings.Cut(header.Get("Content-Type"), ";")
+	return strings.ToLower(strings.TrimSpace(media))
+}
+
+// isDownload reports whether a response may be stored data, which masking would corrupt. Only errors,
+// and text in response to other methods than GET, are not.
+func (x *exchange) isDownload(resp *http.Response) bool {
+	media := mediaType(resp.Header)
+	text := media == "" || strings.HasPrefix(media, "text/") || strings.HasSuffix(media, "json") ||
+		strings.HasSuffix(media, "xml")
+	return resp.StatusCode < 300 && (x.in.Method == http.MethodGet || !text || resp.Header["Content-Disposition"] != nil)
+}
+
+// withhold reports a match of the key, and fails the response.
+func (x *exchange) withhold(span) error {
+	x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, so the request has failed", x))
+	return errWithheld
+}
+
+// reportMask reports a match of the key, once for each response, and lets the response continue.
+func (x *exchange) reportMask(span) error {
+	if !x.masked {
+		x.masked = true
+		x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, which was masked", x))
+	}
+	return nil
+}
+
+// scrubText masks the key in a text from the server, and reports it.
+func (x *exchange) scrubText(text string) string {
+	masked := x.scrub.text(text)
+	if masked != text {
+		_ = x.reportMask(span{}) // never fails
+	}
+	return masked
+}
+
+// responseHeader returns the headers or trailers that the job gets.
+func (x *exchange) responseHeader(from http.Header) http.Header {
+	header := make(http.Header, len(from))
+	for name, values := range from {
+		if x.scrub.inName(name) {
+			_ = x.reportMask(span{}) // never fails
+			continue
+		}
+		header[name] = nil // an announced trailer has no value yet
+		for _, value := range values {
+			header[name] = append(header[name], x.rewriteHeader(name, x.scrubText(value)))
+		}
+	}
+	stripHeaders(header)
+	return header
+}
+
+// respond forwards a response. If its length is known, the headers are sent with the first bytes of
+// the body, so that a short download that contains the key fails with a status and a message.
+func (x *exchange) respond(resp response) error {
+	flush := http.NewResponseController(x.w).Flush
+	write := writerFunc(func(b []byte) (n int, err error) {
+		if !x.started {
+			x.writeHeader(resp.Response)
+		}
+		if len(b) > 0 {
+			if n, err = x.w.Write(b); err != nil {
+				return n, err
+			}
+		}
+		return n, flush()
+	})
+	if resp.ContentLength < 0 {
+		_, _ = write(nil) // the first event of a stream may take long; the next write reports an error
+	}
+	err := resp.copyBody(write)
+	if !x.started && (err == nil || errors.Is(err, io.ErrUnexpectedEOF)) {
+		_, _ = write(nil) // the body is empty or truncated, and nothing follows
+	}
+	if err == nil {
+		for name, values := range x.responseHeader(resp.Trailer) {
+			x.w.Header().Del(name) // net/http would repeat a header of the same name as a trailer
+			x.w.Header()[http.TrailerPrefix+name] = values
+		}
+	}
+	return err
+}
+
+func (x *exchange) writeHeader(resp *http.Response) {
+	header := x.w.Header()
+	header["Content-Type"], header["Date"] = nil, nil // or net/http would add them
+	maps.Copy(header, x.responseHeader(resp.Header))
+	if trailers := x.responseHeader(resp.Trailer); len(trailers) > 0 {
+		header["Trailer"] = []string{strings.Join(slices.Sorted(maps.Keys(trailers)), ", ")}
+		if x.in.Method != http.MethodHead {
+			header.Del("Content-Length") // in HTTP/1.1, only a chunked body has trailers
+		}
+	}
+	if resp.StatusCode == http.StatusNoContent || resp.StatusCode == http.StatusNotModified {
+		for _, name := range []string{"Content-Type", "Content-Length"} {
+			// net/http removes these headers from such responses, but only in their canonical form
+			header[strings.ToLower(name)], header[name] = header[name], nil
+		}
+	}
+	if x.streamed {
+		header.Set("Connection", "close") // a part of the request's body may be unread
+	}
+	x.w.WriteHeader(resp.StatusCode)
+	x.started = true
+}

@@ -1,0 +1,97 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/text/unicode/norm"
+)
+
+var (
+	// escapeSequence matches a percent-encoded byte, and the %uXXXX form that IIS accepts.
+	escapeSequence = regexp.MustCompile(`%([[:xdigit:]]{2}|[uU][[:xdigit:]]{4})`)
+	// overlongUTF8 lists how invalid encodings of ASCII characters begin. Some servers decode them.
+	overlongUTF8 = []string{"\xc0", "\xc1", "\xe0\x80", "\xf0\x80", "\xf8\x80", "\xfc\x80"}
+)
+
+// requestPath returns a request's path as the job sent it, except that bytes which RFC 3986 does not
+// allow there are escaped. For a path with such a byte, URL.EscapedPath would turn %2F into a slash.
+func requestPath(r *http.Request) string {
+	if !strings.HasPrefix(r.RequestURI, "/") {
+		return r.URL.EscapedPath()
+	}
+	raw, _, _ := strings.Cut(r.RequestURI, "?")
+	var path []byte
+	for _, b := range []byte(raw) {
+		if b <= ' ' || b > '~' || strings.IndexByte("\"#<>\\^`{|}", b) >= 0 {
+			path = fmt.Appendf(path, "%%%02X", b)
+		} else {
+			path = append(path, b)
+		}
+	}
+	return string(path)
+}
+
+// unescapeLeniently decodes the valid escape sequences in s, and keeps other percent signs.
+func unescapeLeniently(s string) string {
+	return escapeSequence.ReplaceAllStringFunc(s, func(sequence string) string {
+		n, _ := strconv.ParseUint(strings.TrimLeft(sequence, "%uU"), 16, 16) // the pattern has checked the digits
+		if len(sequence) == len("%00") {
+			return string([]byte{byte(n)})
+		}
+		return string(rune(n))
+	})
+}
+
+// worstReading returns what a chain of careless servers could make of a decoded path. They might
+// decode it again, turn full-width characters into ASCII, drop invalid UTF-8, and take a backslash
+// for a slash. ok is false if the path is encoded too many times, or has overlong UTF-8.
+func worstReading(path string) (reading string, ok bool) {
+	for range 4 {
+		next := norm.NFKC.String(unescapeLeniently(path))
+		if next == path {
+			overlong := slices.ContainsFunc(overlongUTF8, func(s string) bool { return strings.Contains(path, s) })
+			return strings.ReplaceAll(strings.ToValidUTF8(path, ""), `\`, "/"), !overlong
+		}
+		path = next
+	}
+	return "", false
+}
+
+// endsPath reports whether some servers ignore the rest of a segment or path from this character on.
+func endsPath(r rune) bool { return r == ';' || r == '?' || r == '#' || unicode.IsControl(r) }
+
+// onlyDescends reports whether no server can read a decoded path as leading to a parent directory or
+// back to the root. Such a path stays below each of its prefixes, whatever other characters it has.
+func onlyDescends(path string) bool {
+	reading, ok := worstReading(path)
+	parts := strings.FieldsFunc(reading, func(r rune) bool { return r == '/' || endsPath(r) })
+	if end := strings.IndexFunc(reading, endsPath); end >= 0 && // the rest might become a query or a header
+		(overridesMethod(strings.ReplaceAll(reading[end:], "?", "&")) || strings.ContainsAny(reading, "\r\n")) {
+		return false
+	}
+	return ok && strings.HasPrefix(path, "/") && utf8.ValidString(path) &&
+		!strings.ContainsFunc(path, unicode.IsControl) && !strings.Contains(reading, "//") &&
+		!slices.ContainsFunc(parts, func(s string) bool {
+			return strings.Contains(s, ".") && strings.Trim(s, ". +") == ""
+		})
+}
+
+// isOneSegment reports whether every server reads a decoded segment as exactly one segment that is
+// not empty, and also reads the segments after it, unless it is the last.
+func isOneSegment(segment string, last bool) bool {
+	reading, ok := worstReading(segment)
+	if strings.Contains(reading, "/") {
+		return false
+	}
+	if end := strings.IndexFunc(reading, endsPath); end >= 0 {
+		reading, ok = reading[:end], ok && last
+	}
+	return ok && strings.TrimSpace(reading) != ""
+}

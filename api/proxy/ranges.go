@@ -1,0 +1,277 @@
+package proxy
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"mime"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// This file serves range requests (RFC 9110, section 14). A job could read a response that contains
+// the key in pieces that are too short to match. So every byte of a range that the job gets comes
+// from a response that also contains the bytes around that range.
+
+var (
+	// rangeHeaders select a range. Azure Storage prefers its own header to the standard one.
+	rangeHeaders = []string{"X-Ms-Range", "Range"}
+	// contentDigests are the headers that are computed from the bytes of one response's body.
+	contentDigests = []string{"Content-Md5", "Content-Digest", "X-Ms-Content-Crc64"}
+
+	singleRange  = regexp.MustCompile(`^bytes=(\d{0,18})-(\d{0,18})$`)
+	contentRange = regexp.MustCompile(`(?i)^\s*bytes[ =]\s*(\d{1,18})-(\d{1,18})/(\d{1,18}|\*)\s*$`)
+
+	errRange = errors.New("the server does not return the bytes around this range, " +
+		"which the broker must search for the credential: request the whole file")
+	errRangeComplete = errors.New("the range is complete")
+)
+
+// unknownSize is the size of a file if the server does not state it.
+const unknownSize = math.MaxInt64
+
+// span is a range of byte positions that includes both ends.
+type span struct{ first, last int64 }
+
+func (s span) length() int64 { return s.last - s.first + 1 }
+
+// widen adds a margin on both sides, within a file of the given size.
+func (s span) widen(margin, size int64) span {
+	return span{max(0, s.first-margin), min(s.last, size-1-margin) + margin}
+}
+
+// part is a span of a file of the given size.
+type part struct {
+	span
+	size int64
+}
+
+func parseContentRange(value string) (p part, ok bool) {
+	m := contentRange.FindStringSubmatch(value)
+	if m == nil {
+		return p, false
+	}
+	p = part{span{number(m[1], 0), number(m[2], 0)}, number(m[3], unknownSize)}
+	return p, p.first <= p.last && p.last < p.size
+}
+
+func number(digits string, otherwise int64) int64 {
+	if n, err := strconv.ParseInt(digits, 10, 64); err == nil {
+		return n
+	}
+	return otherwise
+}
+
+// widenRange parses a Range header with one range. It returns the header with a margin on both
+// sides, and a function that gives the original range for a file's size. ok is false for any other
+// header.
+func widenRange(values []string, margin int64) (widened string, want func(size int64) span, ok bool) {
+	m := singleRange.FindStringSubmatch(strings.Join(values, ","))
+	if m == nil {
+		return "", nil, false
+	}
+	first, last := number(m[1], 0), number(m[2], unknownSize)
+	if m[1] == "" { // the last bytes of the file
+		want = func(size int64) span { return span{max(0, size-last), size - 1} }
+		return fmt.Sprint("bytes=-", last+margin), want, m[2] != "" && last > 0
+	}
+	if widened = fmt.Sprintf("bytes=%d-", max(0, first-margin)); m[2] != "" {
+		widened += fmt.Sprint(last + margin)
+	}
+	return widened, func(size int64) span { return span{first, min(last, size-1)} }, first <= last
+}
+
+// fetch sends the job's request, and returns the response that the job gets.
+//
+// A single range usually takes one request, for the widened range. In all other cases, the server's
+// response to the original request provides the status and the headers, and each of its ranges is
+// fetched again with a margin.
+func (x *exchange) fetch() (response, error) {
+	name := ""
+	for _, candidate := range rangeHeaders {
+		if name == "" && x.out.Header[candidate] != nil && x.out.Method != http.MethodHead && x.scrub.margin() > 0 {
+			name = candidate
+		}
+	}
+	if widened, want, ok := widenRange(x.out.Header[name], int64(x.scrub.margin())); ok {
+		resp, err := x.fetchRange(name, widened)
+		if err != nil {
+			return response{}, err
+		}
+		if !x.isPartial(resp, name) && (resp.StatusCode != http.StatusRequestedRangeNotSatisfiable || !x.repeatable()) {
+			return x.whole(resp), nil
+		}
+		if got, ok := parseContentRange(resp.Header.Get("Content-Range")); ok && x.covers(resp, got, want(got.size)) {
+			return x.narrow(resp, got, want(got.size)), nil
+		}
+		if resp.Body.Close(); !x.repeatable() {
+			return response{}, errRange
+		}
+	}
+	resp, err := x.roundTrip(x.out)
+	if err != nil {
+		return response{}, err
+	}
+	if name == "" || !x.isPartial(resp, name) {
+		return x.whole(resp), nil
+	}
+	return response{resp, func(to io.Writer) error {
+		if p, ok := parseContentRange(resp.Header.Get("Content-Range")); ok {
+			resp.Body.Close()
+			return x.refetch(to, name, resp, p)
+		}
+		return x.copyMultipart(to, name, resp)
+	}}, nil
+}
+
+func (x *exchange) repeatable() bool { return x.out.Method == http.MethodGet && !x.streamed }
+
+func (x *exchange) fetchRange(name, value string) (*http.Response, error) {
+	r := *x.out
+	r.Header = r.Header.Clone()
+	r.Header.Set(name, value)
+	return x.roundTrip(&r)
+}
+
+// isPartial reports whether the response to a range request may hold ranges of bytes. Some APIs use
+// the same headers to page through items.
+func (x *exchange) isPartial(resp *http.Response, name string) bool {
+	inBytes := func(value string) bool { return strings.Contains(strings.ToLower(value), "byte") }
+	return resp.StatusCode/100 == 2 && inBytes(resp.Header.Get("Content-Range")) ||
+		resp.StatusCode == http.StatusPartialContent && (inBytes(x.out.Header.Get(name)) ||
+			mediaType(resp.Header) == "multipart/byteranges")
+}
+
+// needed returns the bytes that must be searched before the job gets the span `want`. Compressed
+// data can be searched only from its beginning.
+func (x *exchange) needed(resp *http.Response, want span, size int64) span {
+	if isCompressed(resp.Header) {
+		return span{0, size - 1}
+	}
+	return want.widen(int64(x.scrub.margin()), size)
+}
+
+// covers reports whether the job can get the span `want` from a response that holds `got`.
+func (x *exchange) covers(resp *http.Response, got part, want span) bool {
+	needed := x.needed(resp, want, got.size)
+	return want.length() > 0 && got.first <= needed.first && got.last >= needed.last
+}
+
+// narrow turns a response that holds `got` into the response for the span `want`.
+func (x *exchange) narrow(resp *http.Response, got part, want span) response {
+	if want != got.span {
+		_, size, _ := strings.Cut(resp.Header.Get("Content-Range"), "/")
+		resp.Header.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%s", want.first, want.last, size))
+		resp.Header.Set("Content-Length", fmt.Sprint(want.length()))
+		deleteHeaders(resp.Header, contentDigests...)
+		resp.ContentLength = want.length()
+	}
+	return response{resp, func(to io.Writer) error { return x.copySpan(to, resp, got, want) }}
+}
+
+// copySpan copies the span `want` from a response that holds `got`. It fails if the key overlaps it.
+func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want span) (err error) {
+	at, compressed := got.first, isCompressed(resp.Header)
+	cut := writerFunc(func(b []byte) (int, error) {
+		n := int64(len(b))
+		from, end := max(want.first-at, 0), min(want.last+1-at, n)
+		if at += n; from < end {
+			if _, err := to.Write(b[from:end]); err != nil {
+				return 0, err
+			}
+		}
+		// Read a short rest to its end, so that the connection can be reused.
+		if at > want.last && (compressed || got.last-at > int64(len(bulkBuffer{}))) {
+			return 0, errRangeComplete
+		}
+		return len(b), nil
+	})
+	if compressed {
+		err = x.copyEncoded(cut, resp.Body, contentCodings(resp.Header))
+	} else {
+		err = x.scrub.copy(cut, resp.Body, func(match span) error {
+			if got.first+match.last < want.first || got.first+match.first > want.last {
+				return nil
+			}
+			return x.withhold(match)
+		})
+	}
+	switch {
+	case at > want.last:
+		return nil
+	case err == nil:
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// refetch copies a part of the file that the response `original` describes, by another request.
+func (x *exchange) refetch(to io.Writer, name string, original *http.Response, want part) error {
+	if !x.repeatable() {
+		return errRange
+	}
+	needed := x.needed(original, want.span, want.size)
+	resp, err := x.fetchRange(name, fmt.Sprintf("bytes=%d-%d", needed.first, needed.last))
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	got, ok := parseContentRange(resp.Header.Get("Content-Range"))
+	if !ok && resp.StatusCode == http.StatusOK {
+		got, ok = part{span{0, resp.ContentLength - 1}, resp.ContentLength}, true
+	}
+	if !ok || resp.StatusCode/100 != 2 || got.size != want.size || !x.covers(resp, got, want.span) {
+		return errRange
+	}
+	for _, validator := range []string{"Etag", "Last-Modified", "Content-Encoding"} {
+		if resp.Header.Get(validator) != original.Header.Get(validator) {
+			return errors.New("the file has changed at the server: send the request again")
+		}
+	}
+	return x.copySpan(to, resp, got, want.span)
+}
+
+// copyMultipart copies a multipart/byteranges body, and refetches the data of each part. It does not
+// use mime/multipart, which would not preserve the bytes between the parts.
+func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response) error {
+	_, parameters, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
+	if err != nil || parameters["boundary"] == "" {
+		return errRange
+	}
+	boundary, from := "--"+parameters["boundary"], bufio.NewReader(resp.Body)
+	var next part
+	for inHeader, hasRange := false, false; ; {
+		line, readErr := from.ReadSlice('\n')
+		if readErr != nil && readErr != io.EOF {
+			return readErr
+		}
+		text := strings.TrimSpace(string(line))
+		field, value, _ := strings.Cut(text, ":")
+		switch {
+		case x.scrub.text(text) != text:
+			return x.withhold(span{})
+		case text == boundary:
+			inHeader, hasRange = true, false
+		case inHeader && strings.EqualFold(field, "Content-Range"):
+			next, hasRange = parseContentRange(value)
+		case !inHeader && text != "" && text != boundary+"--", inHeader && text == "" && !hasRange:
+			return errRange
+		}
+		if _, err := to.Write(line); err != nil || readErr == io.EOF {
+			return err
+		}
+		if inHeader && text == "" {
+			if _, err := io.CopyN(io.Discard, from, next.length()); err != nil {
+				return err
+			}
+			if err := x.refetch(to, name, resp, next); err != nil {
+				return err
+			}
+			inHeader = false
+		}
+	}
+}
