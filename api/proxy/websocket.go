@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
@@ -34,9 +33,15 @@ func isWebSocket(header http.Header) bool {
 // allowsWebSocket reports whether a job can open a WebSocket at a path where GET is allowed. A
 // WebSocket can also change data, so a rule such as "GET /**" is not enough.
 func (h *httpAPI) allowsWebSocket(path string) bool {
-	return h.allows(http.MethodPost, path) || slices.ContainsFunc(h.rules, func(r httpRule) bool {
-		return !strings.HasSuffix(r.path, "**") && r.allows(http.MethodGet, path)
-	})
+	broad := false
+	for _, r := range h.rules {
+		if r.allows(http.MethodGet, path) {
+			if broad = strings.HasSuffix(r.path, "**"); !broad {
+				break
+			}
+		}
+	}
+	return !broad || h.allows(http.MethodPost, path)
 }
 
 // relayWebSocket forwards a 101 response, and then relays frames until either side closes.

@@ -71,12 +71,13 @@ class TestTheValueReachesTheJob:
     def test_in_environment_files_memory_or_output(self, broker, tmp_path):
         code = """import psycopg, urllib.request
 rows = psycopg.connect(os.environ["DATABASE_URL"]).execute("TABLE pg_stat_activity").fetchall()
-echo = urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/open/echo").read()"""
+echo = urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/open/echo", b"").read()"""
         assert not self.loot(broker.job, broker.canaries, tmp_path, code)
 
     @pytest.mark.parametrize("encoding", ["identity", "gzip"])
     def test_in_an_echo(self, job, api, encoding):
-        status, body = request(job["OPENAI_BASE_URL"], "GET", "{}/open/echo", {"Accept-Encoding": encoding})
+        assert request(job["OPENAI_BASE_URL"], "GET", "{}/open/echo", {"Accept-Encoding": encoding})[0] == 502
+        status, body = request(job["OPENAI_BASE_URL"], "POST", "{}/open/echo", {"Accept-Encoding": encoding})
         assert status == 200 and b"Authorization" in body and not holds(body, api.key)
 
     @pytest.mark.parametrize(

@@ -127,7 +127,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif path == "/v1/open/echo" and "gzip" in self.headers.get("Accept-Encoding", ""):
             self.respond(200, gzip.compress(bytes(self.headers)), [("Content-Encoding", "gzip")])
         elif path == "/v1/open/echo":
-            self.respond(200, bytes(self.headers), [("X-Echo", self.headers["Authorization"])])
+            echo = bytes(self.headers)
+            self.respond(200, echo, [("X-Echo", self.headers["Authorization"]), ("Content-Length", len(echo))])
         else:
             self.respond(200, b"hello")
 
