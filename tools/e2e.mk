@@ -97,6 +97,7 @@ e2e-python-rotation: build ## Train for ten minutes while passwords rotate and l
 
 e2e-connect: build ## Test the credential proxy with stock clients and a hostile job (root); ARGS='--rotations 60'
 	@tools/install-deps.sh --require git
+	$(GO) test -vet=off ./api/proxy -run '^TestHTTPIsTransparent$$' -count=1 -http-cases 2000
 	api/python/test.sh -e connect -- -m pytest -q $(ARGS)
 
 e2e-web: build ## Test the web UI in Chromium; ARGS=-full=false runs the short tests, ARGS=-pictures writes docs/web

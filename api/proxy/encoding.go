@@ -25,12 +25,12 @@ const (
 	maxCodings = 3        // maximum number of stacked content codings
 	maxWindow  = 16 << 20 // maximum bytes of history in a zstd decoder, the same as in Brotli
 	maxPending = 4 << 20  // maximum bytes that wait for a decoder's output; a bzip2 block has 900 kB
-	// maxLargeDecoders limits the concurrent responses of an upstream whose decoders need megabytes.
-	// Further responses wait.
+	// maxLargeDecoders limits the concurrent responses of an upstream whose decoders need
+	// megabytes. Further responses wait.
 	maxLargeDecoders = 8
 )
 
-var errEncoding = errors.New("searching this compressed response for the credential would take too much memory")
+const errEncoding = unsafeError("searching this compressed response for the credential would take too much memory")
 
 // contentCodings returns the codings of a body, the outermost first.
 func contentCodings(header http.Header) (codings []string) {
@@ -183,9 +183,9 @@ func (s *encodedSearch) search(from io.Reader, codings []string, cleared func(in
 // checkpoint says that the first `in` bytes of a decoder's input decode to `out` bytes.
 type checkpoint struct{ in, out int64 }
 
-// decoderInput feeds a decoder, and translates positions in its output to positions in its input. It
-// relies on two properties of the decoders. When one returns output, it has decoded all that it has
-// read. And it reads more only after it has returned all of that output.
+// decoderInput feeds a decoder, and translates positions in its output to positions in its input.
+// It relies on two properties of the decoders. When one returns output, it has decoded all that it
+// has read. And it reads more only after it has returned all of that output.
 type decoderInput struct {
 	from    *bufio.Reader
 	cleared func(int64) error
@@ -215,8 +215,8 @@ func (d *decoderInput) clearOutput(n int64) error {
 	return d.cleared(reached.in)
 }
 
-// beforeRead adds a checkpoint if there is new output. The read may block, so this is the last chance
-// to forward an event of a stream.
+// beforeRead adds a checkpoint if there is new output. The read may block, so this is the last
+// chance to forward an event of a stream.
 func (d *decoderInput) beforeRead() error {
 	if d.err == nil && d.position.out > d.newest.out {
 		d.newest = checkpoint{d.readAtOutput, d.position.out}

@@ -25,7 +25,12 @@ const (
 	statusAborted = -2 // the job has a part of the response, so its connection must be aborted
 )
 
-var errWithheld = errors.New("the response contains the upstream's credential, so the broker withholds it: " +
+// unsafeError says why the proxy does not forward a body, although the server sends it.
+type unsafeError string
+
+func (e unsafeError) Error() string { return string(e) }
+
+const errWithheld = unsafeError("the response contains the upstream's credential, so the broker withholds it: " +
 	"if the credential also occurs in ordinary data, replace it with a random one")
 
 // exchange is one allowed request of a job, and the response to it.
@@ -218,13 +223,14 @@ func mediaType(header http.Header) string {
 	return strings.ToLower(strings.TrimSpace(media))
 }
 
-// isDownload reports whether a response may be stored data, which masking would corrupt. Only errors,
-// and text in response to other methods than GET, are not.
+// isDownload reports whether a response may be stored data, which masking would corrupt. Only
+// errors, and text in response to other methods than GET, are not.
 func (x *exchange) isDownload(resp *http.Response) bool {
 	media := mediaType(resp.Header)
 	text := media == "" || strings.HasPrefix(media, "text/") || strings.HasSuffix(media, "json") ||
 		strings.HasSuffix(media, "xml")
-	return resp.StatusCode < 300 && (x.in.Method == http.MethodGet || !text || resp.Header["Content-Disposition"] != nil)
+	return resp.StatusCode < 300 &&
+		(x.in.Method == http.MethodGet || !text || resp.Header["Content-Disposition"] != nil)
 }
 
 // withhold reports a match of the key, and fails the response.
@@ -287,7 +293,7 @@ func (x *exchange) respond(resp response) error {
 		_, _ = write(nil) // the first event of a stream may take long; the next write reports an error
 	}
 	err := resp.copyBody(write)
-	if !x.started && (err == nil || errors.Is(err, io.ErrUnexpectedEOF)) {
+	if !x.started && !errors.As(err, new(unsafeError)) {
 		_, _ = write(nil) // the body is empty or truncated, and nothing follows
 	}
 	if err == nil {

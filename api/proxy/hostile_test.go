@@ -18,7 +18,10 @@ import (
 )
 
 func TestOtherSpellingsPassNoRule(t *testing.T) {
-	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "served ", r.Header) })
+	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Authorization")
+		fmt.Fprint(w, "served ", r.Header)
+	})
 	b := startBroker(t, build(t, "http", options), login("job", canary))
 	for _, rest := range []string{
 		"?a=1;_method=x", "?_method=x" + strings.Repeat("&", 10_001), "?%5FMETHOD=x", "?+.method=x", "?_method[]=x",
@@ -32,8 +35,8 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 	says(t, raw(t, b, "GET /models/../a", bearer), "segment of dots")
 	narrow := startBroker(t, build(t, "http", options, "allow", "GET /runs/*/log, GET /files/*"), login("job", canary))
 	for _, path := range []string{
-		"/runs/a%EF%BC%8Fb/log", "/runs/a%252Fb/log", "/runs/a%5Cb/log", "/runs/a;/log", "/runs/a%3F/log", "/runs/a%23/log",
-		"/runs/a%2500/log", "/runs/a/log;b", "/files/;a", "/files/%20", "/files/a;%2Fb",
+		"/runs/a%EF%BC%8Fb/log", "/runs/a%252Fb/log", "/runs/a%5Cb/log", "/runs/a;/log", "/runs/a%3F/log",
+		"/runs/a%23/log", "/runs/a%2500/log", "/runs/a/log;b", "/files/;a", "/files/%20", "/files/a;%2Fb",
 	} {
 		equal(t, path, raw(t, narrow, "GET "+path, bearer)[:12], "HTTP/1.1 403")
 	}

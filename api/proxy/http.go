@@ -263,8 +263,9 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 			case status == statusSent:
 				return
 			case status == statusAborted:
-				// Abort the connection, so that the client can tell that the response is incomplete. In
-				// HTTP/1.0, closing it can mark the regular end of a body, so it is reset.
+				// Abort the connection, so that the client can tell that the response is
+				// incomplete. In HTTP/1.0, closing it can mark the regular end of a body, so it is
+				// reset.
 				if tcp, ok := conn.(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
 					_ = tcp.SetLinger(0) // fails only if the connection is closed
 				}
@@ -319,7 +320,7 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	case overridesMethod(r.URL.RawQuery):
 		return http.StatusForbidden, errors.New("the query has a parameter such as _method that overrides the method")
 	case !slices.Contains(httpMethods, r.Method):
-		return http.StatusForbidden, errors.New("the broker forwards only the methods " + strings.Join(httpMethods, ", "))
+		return http.StatusForbidden, errors.New("the broker forwards only " + strings.Join(httpMethods, ", "))
 	case !onlyDescends(cmp.Or(strings.TrimPrefix(r.URL.Path, root), "/")):
 		return http.StatusForbidden, fmt.Errorf("the path %.200q could lead outside the allowed paths: "+
 			"it has a segment of dots, an empty segment, a control character or invalid UTF-8", path)
@@ -545,7 +546,8 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
 	warn(h.parameter != "", "The key is sent in the URL, which servers and proxies often log.")
 	warn(key.Len() >= minScrubbed && !looksRandom(key.Reveal()),
-		"The key is short or does not look random, so it may occur in ordinary data. Downloads that contain it fail: use a random key.")
+		"The key is short or does not look random, so it may occur in ordinary data. "+
+			"Downloads that contain it fail: use a random key.")
 	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.",
 		minScrubbed)
 	for _, r := range h.rules {

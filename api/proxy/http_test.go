@@ -229,8 +229,8 @@ func TestHTTPCheck(t *testing.T) {
 	}
 	for _, change := range [][]string{
 		{"url", "http://a"}, {"url", "https://u:p@a"}, {"url", "https://a?k"}, {"allow", ""}, {"allow", "TRACE /a"},
-		{"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"}, {"auth", "header:Host"}, {"auth", "query:a&b"},
-		{"auth", "bearer:a"}, {"links", "a"}, {"links", "/**/a"},
+		{"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"}, {"auth", "header:Host"},
+		{"auth", "query:a&b"}, {"auth", "bearer:a"}, {"links", "a"}, {"links", "/**/a"},
 	} {
 		_, err := New("http", with(options, change...))
 		says(t, err, "option "+change[0])

@@ -20,8 +20,9 @@ var (
 	overlongUTF8 = []string{"\xc0", "\xc1", "\xe0\x80", "\xf0\x80", "\xf8\x80", "\xfc\x80"}
 )
 
-// requestPath returns a request's path as the job sent it, except that bytes which RFC 3986 does not
-// allow there are escaped. For a path with such a byte, URL.EscapedPath would turn %2F into a slash.
+// requestPath returns a request's path as the job sent it, except that bytes which RFC 3986 does
+// not allow there are escaped. For a path with such a byte, URL.EscapedPath would turn %2F into a
+// slash.
 func requestPath(r *http.Request) string {
 	if !strings.HasPrefix(r.RequestURI, "/") {
 		return r.URL.EscapedPath()
@@ -64,11 +65,13 @@ func worstReading(path string) (reading string, ok bool) {
 	return "", false
 }
 
-// endsPath reports whether some servers ignore the rest of a segment or path from this character on.
+// endsPath reports whether some servers ignore the rest of a segment or path from this character
+// on.
 func endsPath(r rune) bool { return r == ';' || r == '?' || r == '#' || unicode.IsControl(r) }
 
-// onlyDescends reports whether no server can read a decoded path as leading to a parent directory or
-// back to the root. Such a path stays below each of its prefixes, whatever other characters it has.
+// onlyDescends reports whether no server can read a decoded path as leading to a parent directory
+// or back to the root. Such a path stays below each of its prefixes, whatever other characters it
+// has.
 func onlyDescends(path string) bool {
 	reading, ok := worstReading(path)
 	parts := strings.FieldsFunc(reading, func(r rune) bool { return r == '/' || endsPath(r) })

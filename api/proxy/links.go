@@ -111,8 +111,8 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 	return func(to io.Writer, from io.Reader) error { return rewriteHTML(to, from, local) }
 }
 
-// hasLinks reports whether the links in the response for this path are rewritten. A wildcard does not
-// select what looks like a stored file.
+// hasLinks reports whether the links in the response for this path are rewritten. A wildcard does
+// not select what looks like a stored file.
 func (x *exchange) hasLinks(resp *http.Response) bool {
 	isFile := x.in.Method == http.MethodGet && !strings.HasSuffix(x.path, "/") &&
 		(resp.Header.Get("Accept-Ranges") == "bytes" ||
@@ -122,8 +122,9 @@ func (x *exchange) hasLinks(resp *http.Response) bool {
 	})
 }
 
-// rewritePieces copies a stream, and passes each piece that ends with the delimiter through `rewrite`.
-// A piece of more than 64 KiB is copied unchanged, and `rewrite` gets an empty piece in its place.
+// rewritePieces copies a stream, and passes each piece that ends with the delimiter through
+// `rewrite`. A piece of more than 64 KiB is copied unchanged, and `rewrite` gets an empty piece in
+// its place.
 func rewritePieces(to io.Writer, from io.Reader, delimiter byte, rewrite func([]byte) []byte) error {
 	out := bufio.NewWriterSize(to, 64<<10)
 	in := bufio.NewReaderSize(readerFunc(func(b []byte) (int, error) {
@@ -148,8 +149,8 @@ func rewritePieces(to io.Writer, from io.Reader, delimiter byte, rewrite func([]
 	}
 }
 
-// rewriteJSON rewrites each string that is an absolute link. It rewrites a string that begins with a
-// slash only if the field's name says that it is a link. All other bytes stay as they are.
+// rewriteJSON rewrites each string that is an absolute link. It rewrites a string that begins with
+// a slash only if the field's name says that it is a link. All other bytes stay as they are.
 func rewriteJSON(to io.Writer, from io.Reader, local func(string) string) error {
 	var afterName, inLinkField, afterEscape bool // describe the previous piece
 	return rewritePieces(to, from, '"', func(piece []byte) []byte {

@@ -10,7 +10,8 @@ import (
 // In the cases, UP is the server's origin and LOCAL is the proxy's URL. The base URL is UP/v1.
 //   - pypiserver 2.4.3 links to /packages/NAME (pypiserver/_app.py).
 //   - anthropic 2.25.0 requests a batch's absolute results_url (resources/messages/batches.py).
-//   - git-lfs 3.7.1 requests the absolute href of each action, including verify (docs/api/batch.md).
+//   - git-lfs 3.7.1 requests the absolute href of each action, including verify
+//     (docs/api/batch.md).
 //   - pip 26.3.1 follows absolute links past a proxy (jwbron/egg#3458).
 func TestLinks(t *testing.T) {
 	const page, pip = `<a href="UP/v1/a">`, "Accept: application/vnd.pypi.simple.v1+json, text/html"
@@ -20,12 +21,14 @@ func TestLinks(t *testing.T) {
 			`<A data-requires-python=">=3" HREF='/v1/packages/a.whl#sha256=0'>/v1/a</A> <a href=UP/v1/b?c&amp;d>`,
 			`<A data-requires-python=">=3" HREF='/PASS/packages/a.whl#sha256=0'>/v1/a</A> <a href=LOCAL/b?c&amp;d>`},
 		{"GET /wheels/index.html", pip, "text/html", "", long + ">" + page, long + `><a href="LOCAL/a">`},
-		{"GET /simple/", "", "text/html", "", `<a href="/v1x"> <a href="UP/v2"> <a href="../a"> <a href="UP.evil/v1/a">`,
+		{"GET /simple/", "", "text/html", "",
+			`<a href="/v1x"> <a href="UP/v2"> <a href="../a"> <a href="UP.evil/v1/a">`,
 			`<a href="UP/v1x"> <a href="UP/v2"> <a href="../a"> <a href="UP.evil/v1/a">`},
 		{"GET /any", "", "application/vnd.pypi.simple.v1+json", "",
 			`{"url" : "\/v1\/a", "path": "/v1/a", "n": 1.0}`, `{"url" : "/PASS/a", "path": "/v1/a", "n": 1.0}`},
 		{"GET /messages/batches/b1", "", "application/json", "",
-			`{"results_url":"UP/v1/messages/batches/b1/results"}`, `{"results_url":"LOCAL/messages/batches/b1/results"}`},
+			`{"results_url":"UP/v1/messages/batches/b1/results"}`,
+			`{"results_url":"LOCAL/messages/batches/b1/results"}`},
 		{"POST /r.git/info/lfs/objects/batch", "", "application/vnd.git-lfs+json", "",
 			`{"upload":{"href":"UP/v1/o"},"verify":{"href":"UP/v1/v"},"download":{"href":"https://cdn.test/v1/o"}}`,
 			`{"upload":{"href":"LOCAL/o"},"verify":{"href":"LOCAL/v"},"download":{"href":"https://cdn.test/v1/o"}}`},
@@ -55,7 +58,8 @@ func TestLinks(t *testing.T) {
 		}
 		io.WriteString(w, strings.ReplaceAll(c.body, "UP", "https://"+r.Host))
 	})
-	b := startBroker(t, build(t, "http", options, "allow", "* /**", "links", "/listed/**, /index.json"), login("job", canary))
+	b := startBroker(t, build(t, "http", options, "allow", "* /**", "links", "/listed/**, /index.json"),
+		login("job", canary))
 	expand := strings.NewReplacer("UP", strings.TrimSuffix(options["url"], "/v1"), "LOCAL", b.url, "PASS", pass).Replace
 	for n, c := range cases {
 		method, path, _ := strings.Cut(c.request, " ")
@@ -68,8 +72,10 @@ func TestLinks(t *testing.T) {
 		if c.want == "" {
 			c.want = c.body
 		}
-		equal(t, c.request, strings.ReplaceAll(string(body), long, "..."), strings.ReplaceAll(expand(c.want), long, "..."))
+		equal(t, c.request, strings.ReplaceAll(string(body), long, "..."),
+			strings.ReplaceAll(expand(c.want), long, "..."))
 		equal(t, "Operation-Location", got.Get("Operation-Location"), url+"/operations/1")
-		equal(t, "Link", got.Get("Link"), "<"+strings.TrimPrefix(url, "http://"+b.address)+`/a>; rel="next", <https://cdn.test/v1/a>`)
+		equal(t, "Link", got.Get("Link"),
+			"<"+strings.TrimPrefix(url, "http://"+b.address)+`/a>; rel="next", <https://cdn.test/v1/a>`)
 	}
 }

@@ -26,7 +26,7 @@ var (
 	singleRange  = regexp.MustCompile(`^bytes=(\d{0,18})-(\d{0,18})$`)
 	contentRange = regexp.MustCompile(`(?i)^\s*bytes[ =]\s*(\d{1,18})-(\d{1,18})/(\d{1,18}|\*)\s*$`)
 
-	errRange = errors.New("the server does not return the bytes around this range, " +
+	errRange = unsafeError("the server does not return the bytes around this range, " +
 		"which the broker must search for the credential: request the whole file")
 	errRangeComplete = errors.New("the range is complete")
 )
@@ -140,6 +140,9 @@ func (x *exchange) fetchRange(name, value string) (*http.Response, error) {
 // isPartial reports whether the response to a range request may hold ranges of bytes. Some APIs use
 // the same headers to page through items.
 func (x *exchange) isPartial(resp *http.Response, name string) bool {
+	if resp.ContentLength == 0 { // Go's servers respond with 206 to a range at the end of an empty file
+		return false
+	}
 	inBytes := func(value string) bool { return strings.Contains(strings.ToLower(value), "byte") }
 	return resp.StatusCode/100 == 2 && inBytes(resp.Header.Get("Content-Range")) ||
 		resp.StatusCode == http.StatusPartialContent && (inBytes(x.out.Header.Get(name)) ||
@@ -173,7 +176,8 @@ func (x *exchange) narrow(resp *http.Response, got part, want span) response {
 	return response{resp, func(to io.Writer) error { return x.copySpan(to, resp, got, want) }}
 }
 
-// copySpan copies the span `want` from a response that holds `got`. It fails if the key overlaps it.
+// copySpan copies the span `want` from a response that holds `got`. It fails if the key overlaps
+// it.
 func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want span) (err error) {
 	at, compressed := got.first, isCompressed(resp.Header)
 	cut := writerFunc(func(b []byte) (int, error) {
@@ -217,7 +221,7 @@ func (x *exchange) refetch(to io.Writer, name string, original *http.Response, w
 	needed := x.needed(original, want.span, want.size)
 	resp, err := x.fetchRange(name, fmt.Sprintf("bytes=%d-%d", needed.first, needed.last))
 	if err != nil {
-		return err
+		return unsafeError(err.Error())
 	}
 	defer resp.Body.Close()
 	got, ok := parseContentRange(resp.Header.Get("Content-Range"))
@@ -229,14 +233,14 @@ func (x *exchange) refetch(to io.Writer, name string, original *http.Response, w
 	}
 	for _, validator := range []string{"Etag", "Last-Modified", "Content-Encoding"} {
 		if resp.Header.Get(validator) != original.Header.Get(validator) {
-			return errors.New("the file has changed at the server: send the request again")
+			return unsafeError("the file has changed at the server: send the request again")
 		}
 	}
 	return x.copySpan(to, resp, got, want.span)
 }
 
-// copyMultipart copies a multipart/byteranges body, and refetches the data of each part. It does not
-// use mime/multipart, which would not preserve the bytes between the parts.
+// copyMultipart copies a multipart/byteranges body, and refetches the data of each part. It does
+// not use mime/multipart, which would not preserve the bytes between the parts.
 func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response) error {
 	_, parameters, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
 	if err != nil || parameters["boundary"] == "" {

@@ -133,8 +133,8 @@ func (s *scrubber) undecided(b []byte) (n int) {
 }
 
 // scan returns a reader of `from` with the secret masked. It calls found with the position of each
-// match in the stream, before it returns any byte of the match. An error from found ends the stream.
-// The caller must close the reader.
+// match in the stream, before it returns any byte of the match. An error from found ends the
+// stream. The caller must close the reader.
 func (s *scrubber) scan(from io.Reader, found func(match span) error) *scanner {
 	return &scanner{scrub: s, from: from, found: found, buffer: bulkBuffers.Get().(*bulkBuffer)}
 }
@@ -217,8 +217,9 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
 
-// looksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long, and
-// often changes between digits, lowercase and uppercase letters. Words, numbers and names do not.
+// looksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long,
+// and often changes between digits, lowercase and uppercase letters. Words, numbers and names do
+// not.
 func looksRandom(key []byte) bool {
 	changes := 0
 	for i := 1; i < len(key); i++ {

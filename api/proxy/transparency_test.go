@@ -26,12 +26,15 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-var httpCases = flag.Int("http-cases", 400, "number of generated requests for each protocol in TestHTTPIsTransparent")
+var httpCases = flag.Int("http-cases", 120, "number of generated requests for each protocol in TestHTTPIsTransparent")
 
-// Go has no bzip2 encoder. These come from Python's bz2.compress, in base64.
+// Go has no bzip2 encoder. These come from Python's bz2.compress, in base64. The first is a
+// repeated line of text, and the second is a line with the canary.
 const (
-	bzip2Archive = "QlpoOTFBWSZTWTwjYK4AAonRgAAQQAAuYJ0AIABwQDQAFKo0DRpyRckWCLJFgi0RbkXZF4RaIskXxF6RaItEX4u5IpwoSB4RsFcA"         // "stored archive\n", 100 times
-	bzip2Canary  = "QlpoOTFBWSZTWYv4rU4AAAvfgAAQQQia8AgEJRAzCxDgIAAxQADQAAFEaBmkNPUbSPyoqJsbsEBzSm/Vaqbm1mAgAp/F3JFOFCQi/itTgA==" // "key: " + canary + "\n"
+	bzip2Archive = "QlpoOTFBWSZTWTwjYK4AAonRgAAQQAAuYJ0AIABwQDQAFKo0DRpyRckWCLJFgi0RbkXZF4Ra" +
+		"IskXxF6RaItEX4u5IpwoSB4RsFcA"
+	bzip2Canary = "QlpoOTFBWSZTWYv4rU4AAAvfgAAQQQia8AgEJRAzCxDgIAAxQADQAAFEaBmkNPUbSPyoqJsb" +
+		"sEBzSm/Vaqbm1mAgAp/F3JFOFCQi/itTgA=="
 )
 
 type compressor interface {
@@ -107,8 +110,8 @@ func describe(client *http.Client, r *http.Request) string {
 	if len(resp.Trailer) > 0 {
 		resp.Header.Del("Content-Length") // HTTP/1.1 cannot have both
 	}
-	fmt.Fprintf(&out, "%d %v\n%d bytes %x, failed: %t\n%v", resp.StatusCode, resp.Header, len(body), sha256.Sum256(body),
-		err != nil, resp.Trailer)
+	fmt.Fprintf(&out, "%d %v\n%d bytes %x, failed: %t\n%v", resp.StatusCode, resp.Header, len(body),
+		sha256.Sum256(body), err != nil, resp.Trailer)
 	return out.String()
 }
 
@@ -127,26 +130,29 @@ func generatedResponse(w http.ResponseWriter, in *http.Request) {
 		w.WriteHeader(pick(r, http.StatusProcessing, http.StatusEarlyHints))
 		clear(header)
 	}
-	header.Set("X-Request", fmt.Sprintf("%s %s %q %x %q", in.Method, in.RequestURI, seen, sha256.Sum256(upload), in.Trailer))
+	header.Set("X-Request", fmt.Sprintf("%s %s %q %x %q",
+		in.Method, in.RequestURI, seen, sha256.Sum256(upload), in.Trailer))
 	header["Date"] = pick(r, nil, []string{"Mon, 02 Jan 2006 15:04:05 GMT"})
 	header["Content-Type"] = pick(r, nil, []string{"text/html"}, []string{"application/json"}, []string{"a/b"})
 	for range r.IntN(4) {
 		header.Add(pick(r, "X-A", "X-Envoy-Upstream-Service-Time", "Proxy-Status", "Accept-Ranges", "Location", "Vary",
 			"Www-Authenticate", "Content-Disposition"), pick(r, "", "a, b", "https://cdn.test/%7e/{a}?b=ä", "bytes"))
 	}
-	body := generateData(r, pick(r, 0, 1, 30, 100, 1000, 1000, 5000, 5000, 5000, 5000, 5000, 140_000))
+	body := generateData(r, pick(r, 0, 1, 30, 100, 1000, 1000, 5000, 5000, pick(r, 5000, 5000, 140_000)))
 	switch r.IntN(8) {
 	case 0, 1:
 		var coding string
 		coding, body = compress(pick(r, compressions...), body)
 		header.Set("Content-Encoding", coding)
-	case 2:
-		header.Set("Content-Encoding", pick(r, "identity", "xz", "aws-chunked", "gzip", "br", "zstd")) // with other data
+	case 2: // the data does not have the format
+		header.Set("Content-Encoding", pick(r, "identity", "xz", "aws-chunked", "gzip", "br", "zstd"))
 	case 3:
 		header.Set("Content-Encoding", "bzip2")
 		body = decode64(bzip2Archive)
 	}
-	if in.Header["Range"] != nil && r.IntN(8) > 0 {
+	// For several ranges of an empty file, ServeContent writes invalid parts, which the proxy rejects.
+	if ranges := in.Header.Get("Range"); ranges != "" && r.IntN(8) > 0 &&
+		(len(body) > 0 || !strings.Contains(ranges, ",")) {
 		header.Set("Etag", `"v1"`)
 		http.ServeContent(w, in, "", time.Time{}, bytes.NewReader(body))
 		return
@@ -185,14 +191,15 @@ func generatedRequest(t *testing.T, seed uint64, base, authorization string) *ht
 	r := rand.New(rand.NewPCG(seed, 1))
 	target := "/files"
 	for range r.IntN(3) {
-		target += "/" + pick(r, "a", "top%205%25.csv", "a;b.txt", "a%2Fb", "%C3%A4", "%7e", "a%3Fb%23c", "a%5Cb", "a+b", ".a",
-			"100%25ab", "a=b,c@d:e", "%EF%BC%8F1", "(a)!*'")
+		target += "/" + pick(r, "a", "top%205%25.csv", "a;b.txt", "a%2Fb", "%C3%A4", "%7e", "a%3Fb%23c",
+			"a%5Cb", "a+b", ".a", "100%25ab", "a=b,c@d:e", "a%EF%BC%8F1", "(a)!*'")
 	}
 	target += pick(r, "", "", "/", "?", "?a=1&a=2", "?100%", "?a=%2f;b&&=", "?%zz=+")
-	method, body := pick(r, "GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"), io.Reader(nil)
+	method := pick(r, "GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
+	var body io.Reader
 	chunked := r.IntN(3) == 0
 	if method[0] == 'P' {
-		if body = bytes.NewReader(generateData(r, pick(r, 0, 10, 10, 10, 5000, 5000, maxReplay+1))); chunked {
+		if body = bytes.NewReader(generateData(r, pick(r, 0, 10, 10, 10, 5000, pick(r, 5000, maxReplay+1)))); chunked {
 			body = io.MultiReader(strings.NewReader("a"), body)
 		}
 	}
@@ -201,29 +208,33 @@ func generatedRequest(t *testing.T, seed uint64, base, authorization string) *ht
 	if body != nil && chunked {
 		in.Trailer = http.Header{"X-Checksum": {"3"}}
 	}
-	in.Header = http.Header{"Authorization": {authorization}, "X-Case": {fmt.Sprint(seed)}, "User-Agent": {pick(r, "", "job")}}
+	in.Header = http.Header{
+		"Authorization": {authorization}, "X-Case": {fmt.Sprint(seed)}, "User-Agent": {pick(r, "", "job")},
+	}
 	for range r.IntN(3) {
-		name, value, _ := strings.Cut(pick(r, "Accept: */*", "Accept-Encoding: gzip, br", "X-B: ä", "X-B: ", "Te: trailers",
-			`If-Range: "v1"`, `If-Range: "v0"`, `If-None-Match: "v1"`, `If-Match: "v0"`), ": ")
+		name, value, _ := strings.Cut(pick(r, "Accept: */*", "Accept-Encoding: gzip, br", "X-B: ä", "X-B: ",
+			"Te: trailers", `If-Range: "v1"`, `If-Range: "v0"`, `If-None-Match: "v1"`, `If-Match: "v0"`), ": ")
 		in.Header[name] = []string{value}
 	}
 	if body == nil && method != "DELETE" && method != "OPTIONS" && r.IntN(3) > 0 {
 		var ranges []string
 		for range pick(r, 1, 1, 1, 2, 3) {
 			a, n := r.IntN(pick(r, 1, 40, 1100, 6000)), r.IntN(pick(r, 1, 8, 200, 200_000))
-			ranges = append(ranges, pick(r, fmt.Sprint(a, "-", a+n), fmt.Sprint(a, "-", a+n), fmt.Sprint(a, "-"), fmt.Sprint("-", n+1)))
+			ranges = append(ranges,
+				pick(r, fmt.Sprint(a, "-", a+n), fmt.Sprint(a, "-", a+n), fmt.Sprint(a, "-"), fmt.Sprint("-", n+1)))
 		}
-		in.Header.Set("Range", pick(r, "bytes=", "bytes=", "bytes=", "bytes=", "bytes= ", "items=")+strings.Join(ranges, ","))
+		unit := pick(r, "bytes=", "bytes=", "bytes=", "bytes=", "bytes= ", "items=")
+		in.Header.Set("Range", unit+strings.Join(ranges, ","))
 	}
 	return in
 }
 
 // A job gets the same status, headers and bytes with and without the proxy, apart from the list in
 // docs/reference/proxy-protocols.md. The generated cases include these of real software:
-//   - HfFileSystem of huggingface_hub 2.8.0 takes any successful response for the range it asked for
-//     (HfFileSystemFile._fetch_range).
-//   - Flask 3.1.3 serves a stored .tar.gz or .bz2 file with Content-Encoding, whatever the request's
-//     Accept-Encoding (werkzeug.utils.send_file).
+//   - HfFileSystem of huggingface_hub 2.8.0 takes any successful response for the range it asked
+//     for (HfFileSystemFile._fetch_range).
+//   - Flask 3.1.3 serves a stored .tar.gz or .bz2 file with Content-Encoding, whatever the
+//     request's Accept-Encoding (werkzeug.utils.send_file).
 //   - MLflow 3.18.2 puts the names of artifacts, such as "top 5%.csv" and "a;b.txt", into the path.
 //   - Gitea 1.25.5 responds with 401 to an LFS request for a missing repository.
 func TestHTTPIsTransparent(t *testing.T) {
@@ -240,8 +251,8 @@ func TestHTTPIsTransparent(t *testing.T) {
 			direct := generatedRequest(t, seed, options["url"], "Bearer "+canary)
 			want := describe(client, direct)
 			if got := describe(client, generatedRequest(t, seed, b.url, "Bearer other")); got != want {
-				t.Fatalf("HTTP/2 %t, case %d, %s %s, range %q:\ngot  %s\nwant %s", http2, seed, direct.Method, direct.URL,
-					direct.Header["Range"], got, want)
+				t.Fatalf("HTTP/2 %t, case %d, %s %s, range %q:\ngot  %s\nwant %s", http2, seed,
+					direct.Method, direct.URL, direct.Header["Range"], got, want)
 			}
 		}
 		equal(t, "reports", b.reports(), "")
@@ -249,7 +260,8 @@ func TestHTTPIsTransparent(t *testing.T) {
 }
 
 // Each piece of a stream arrives before the server sends the next, with or without line ends.
-// llama.cpp b9222 streams server-sent events; other model servers stream plain words or JSON objects.
+// llama.cpp b9222 streams server-sent events; other model servers stream plain words or JSON
+// objects.
 func TestStreamsAreNotDelayed(t *testing.T) {
 	received := make(chan struct{})
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
@@ -292,7 +304,8 @@ func TestStreamsAreNotDelayed(t *testing.T) {
 	}
 }
 
-// Gitea 1.25.5 responds with 401 to an LFS request for a missing repository, although the key is valid.
+// Gitea 1.25.5 responds with 401 to an LFS request for a missing repository, although the key is
+// valid.
 func TestUnauthorizedPathIsNoRejectedLogin(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/models/missing" {

@@ -47,7 +47,8 @@ func (h *httpAPI) allowsWebSocket(path string) bool {
 // relayWebSocket forwards a 101 response, and then relays frames until either side closes.
 func (x *exchange) relayWebSocket(resp *http.Response) error {
 	server, ok := resp.Body.(io.ReadWriter)
-	if !ok || !isWebSocket(x.out.Header) || !isWebSocket(resp.Header) || resp.Header.Get("Sec-Websocket-Extensions") != "" {
+	if !ok || !isWebSocket(x.out.Header) || !isWebSocket(resp.Header) ||
+		resp.Header.Get("Sec-Websocket-Extensions") != "" {
 		return errors.New("the server has switched to a protocol or an extension that the broker did not request")
 	}
 	header := x.responseHeader(resp.Header)
@@ -131,6 +132,7 @@ func (r *wsRelay) nextDataFrame() error {
 			return nil
 		}
 		payload := make([]byte, length)
+		r.masked = false // each message is reported
 		if _, err := io.ReadFull(r.from, payload); err != nil {
 			return err
 		}
@@ -159,8 +161,9 @@ func (r *wsRelay) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-// copyMessage copies the message whose first frame header has been read. A message of one frame stays
-// one frame. The others are fragmented anew, as RFC 6455, section 5.4 allows an intermediary to do.
+// copyMessage copies the message whose first frame header has been read. A message of one frame
+// stays one frame. The others are fragmented anew, as RFC 6455, section 5.4 allows an intermediary
+// to do.
 func (r *wsRelay) copyMessage() error {
 	opcode, found := r.first&wsOpcode, r.withhold
 	if r.masked = false; opcode == wsText {

@@ -23,9 +23,10 @@ func frame(first byte, payload string) string {
 }
 
 // realtime.connect() and responses.connect() of openai 3.76.1 open a WebSocket at the base URL, and
-// offer compression (openai/resources/realtime/realtime.py). The test server returns the job's bytes,
-// with the key in place of a placeholder of the same length.
+// offer compression (openai/resources/realtime/realtime.py). The test server returns the job's
+// bytes, with the key in place of a placeholder of the same length.
 func TestWebSocket(t *testing.T) {
+	head, tail, masked := strings.Repeat("A", 13), strings.Repeat("B", 13), strings.Repeat("*", len(canary))
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
 		equal(t, "extensions", r.Header.Get("Sec-Websocket-Extensions"), "")
 		conn, job, err := w.(http.Hijacker).Hijack()
@@ -38,11 +39,11 @@ func TestWebSocket(t *testing.T) {
 			if err != nil {
 				return
 			}
-			io.WriteString(conn, strings.NewReplacer("$", "", strings.Repeat("A", 13), canary[:13], strings.Repeat("B", 13),
-				canary[13:]).Replace(script))
+			io.WriteString(conn, strings.NewReplacer("$", "", head, canary[:13], tail, canary[13:]).Replace(script))
 		}
 	})
-	b := startBroker(t, build(t, "http", options, "allow", "GET /realtime, GET /models/**, * /any/**"), login("job", canary))
+	b := startBroker(t, build(t, "http", options, "allow", "GET /realtime, GET /models/**, * /any/**"),
+		login("job", canary))
 	open := func(target string) (net.Conn, *bufio.Reader, *http.Response) {
 		conn := dial(t, b.address, "GET /"+pass+target+" HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\n"+
 			"Upgrade: WebSocket\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n")
@@ -53,7 +54,8 @@ func TestWebSocket(t *testing.T) {
 		return conn, from, resp
 	}
 	for target, want := range map[string]int{
-		"/other": 403, "/models/a": 403, "/any/a": 101, "/realtime?header=Sec-WebSocket-Extensions:permessage-deflate|": 502,
+		"/other": 403, "/models/a": 403, "/any/a": 101,
+		"/realtime?header=Sec-WebSocket-Extensions:permessage-deflate|": 502,
 	} {
 		conn, _, resp := open(target)
 		equal(t, target, resp.StatusCode, want)
@@ -66,9 +68,8 @@ func TestWebSocket(t *testing.T) {
 		t.Fatal(resp.Status)
 	}
 	equal(t, "Sec-WebSocket-Accept", resp.Header.Get("Sec-Websocket-Accept"), "a")
-	head, tail, masked := strings.Repeat("A", 13), strings.Repeat("B", 13), strings.Repeat("*", len(canary))
-	unchanged := frame(0x81, "") + frame(0x81, "word") + frame(0x89, "ping") + frame(0x82, strings.Repeat("\xff", 200)) +
-		frame(0x81, strings.Repeat("x", 300_000))
+	unchanged := frame(0x81, "") + frame(0x81, "word") + frame(0x89, "ping") +
+		frame(0x82, strings.Repeat("\xff", 200)) + frame(0x81, strings.Repeat("x", 300_000))
 	for _, c := range []struct{ sent, want string }{
 		{unchanged, unchanged},
 		{frame(0x81, head+tail), frame(0x81, masked)},
@@ -85,7 +86,9 @@ func TestWebSocket(t *testing.T) {
 		equal(t, "frames", string(got), c.want)
 		equal(t, "reported", strings.Contains(b.reports(), "masked"), c.sent != c.want)
 	}
-	for _, fatal := range []string{frame(0x82, head+tail), frame(0xc1, "compressed"), "\x81\x81keys.", frame(0x80, "a")} {
+	for _, fatal := range []string{
+		frame(0x82, head+tail), frame(0xc1, "compressed"), "\x81\x81keys.", frame(0x80, "a"),
+	} {
 		conn, from, _ := open("/realtime")
 		io.WriteString(conn, fatal+"$")
 		got, err := io.ReadAll(from)

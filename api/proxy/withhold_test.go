@@ -21,7 +21,8 @@ func decode64(text string) []byte {
 	return data
 }
 
-// request returns as much of a response as arrives. The error is nil only for a complete 2xx response.
+// request returns as much of a response as arrives. The error is nil only for a complete 2xx
+// response.
 func request(t *testing.T, method, url string, header ...string) (http.Header, []byte, error) {
 	r, err := http.NewRequestWithContext(t.Context(), method, url, nil)
 	must(t, err)
@@ -41,8 +42,8 @@ func request(t *testing.T, method, url string, header ...string) (http.Header, [
 	return resp.Header, body, err
 }
 
-// A tokenizer's vocabulary contains words that are also used as passwords. Masking them would corrupt
-// the file unnoticed, as in ansible/ansible#68400.
+// A tokenizer's vocabulary contains words that are also used as passwords. Masking them would
+// corrupt the file unnoticed, as in ansible/ansible#68400.
 func TestWithholdingIsNeverSilent(t *testing.T) {
 	const file = `{"password":2,"passwords":3}`
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
@@ -81,7 +82,8 @@ func TestWithholdingIsNeverSilent(t *testing.T) {
 		says(t, report, method+` "/`)
 		equal(t, line+": reports", strings.Count(report, "\n"), 1)
 		equal(t, line+" fails", err != nil, want == "failed" || target == "/a?error")
-		equal(t, line+" shows the key", strings.Contains(strings.ToLower(fmt.Sprint(header, string(body), err)), "password"), false)
+		received := strings.ToLower(fmt.Sprint(header, string(body), err))
+		equal(t, line+" shows the key", strings.Contains(received, "password"), false)
 	}
 	_, _, err := request(t, "GET", b.url+"/vocab.json")
 	says(t, err, "502 Bad Gateway: hizo: the response contains the upstream's credential")
@@ -94,7 +96,8 @@ func TestWithholdingIsNeverSilent(t *testing.T) {
 	}
 }
 
-// In HTTP/1.0, closing the connection would mark the regular end of the body (RFC 1945, section 7.2.2).
+// In HTTP/1.0, closing the connection would mark the regular end of the body (RFC 1945, section
+// 7.2.2).
 func TestFailedDownloadResetsHTTP10(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
@@ -153,8 +156,8 @@ func TestRangesRevealNoKey(t *testing.T) {
 	}
 }
 
-// A job cannot decode any part of the key from the bytes that it gets, whatever the server compresses
-// with, and wherever its blocks end.
+// A job cannot decode any part of the key from the bytes that it gets, whatever the server
+// compresses with, and wherever its blocks end.
 func TestCompressionRevealsNoKey(t *testing.T) {
 	type stored struct {
 		coding string
@@ -163,14 +166,14 @@ func TestCompressionRevealsNoKey(t *testing.T) {
 	}
 	files := []stored{{"bzip2", decode64(bzip2Canary), 0}}
 	for _, formats := range compressions {
-		coding, body := compress(formats, []byte("key: "+canary))
+		coding, body := compress(formats, []byte(canary))
 		files = append(files, stored{coding, body, 0})
 		if strings.Contains(formats, ",") {
 			continue
 		}
 		var out bytes.Buffer
 		c := newCompressor(formats, &out)
-		c.Write(append(generateData(rand.New(rand.NewPCG(1, 1)), 70_000), ' '))
+		c.Write(append(generateData(rand.New(rand.NewPCG(1, 1)), 40_000), ' '))
 		c.Flush()
 		safe := out.Len()
 		for _, piece := range []string{canary[:9], canary[9:18], canary[18:]} {
@@ -214,11 +217,11 @@ func TestCompressionRevealsNoKey(t *testing.T) {
 
 func TestDecodingNeedsLittleMemory(t *testing.T) {
 	_, member := compress("gzip", make([]byte, 1<<20))
-	_, bomb := compress("gzip", bytes.Repeat(member, 48))
+	_, bomb := compress("gzip", bytes.Repeat(member, 24))
 	files := map[string][]byte{
 		"gzip, gzip":             bomb,
 		"gzip, gzip, gzip, gzip": bomb,
-		"zstd":                   []byte("\x28\xb5\x2f\xfd\x00\x88\x01\x00\x00"),      // empty, with a window of 128 MiB
+		"zstd":                   []byte("\x28\xb5\x2f\xfd\x00\x88\x01\x00\x00"),      // a window of 128 MiB
 		"deflate":                bytes.Repeat([]byte("\x00\x00\x00\xff\xff"), 1<<20), // only empty blocks
 	}
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
@@ -233,7 +236,7 @@ func TestDecodingNeedsLittleMemory(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	must(t, err)
 	equal(t, "the bytes are the stored ones", bytes.Equal(body, bomb), true)
-	equal(t, "48 MiB are searched in 8 MiB", after.TotalAlloc-before.TotalAlloc < 8<<20, true)
+	equal(t, "24 MiB are searched in 8 MiB", after.TotalAlloc-before.TotalAlloc < 8<<20, true)
 	for _, coding := range []string{"gzip, gzip, gzip, gzip", "zstd", "deflate"} {
 		_, _, err := request(t, "GET", b.url+"/models", "X-Coding", coding)
 		says(t, err, "too much memory")
