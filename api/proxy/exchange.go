@@ -191,6 +191,9 @@ func (x *exchange) roundTrip(r *http.Request) (*http.Response, error) {
 
 // whole returns a response whose body is forwarded from beginning to end.
 func (x *exchange) whole(resp *http.Response) response {
+	if isBodiless(resp.StatusCode) { // in HTTP/2, net/http would expect a body of the stated length
+		return response{resp, func(io.Writer) error { return nil }}
+	}
 	if codings := contentCodings(resp.Header); len(codings) > 0 {
 		return response{resp, func(to io.Writer) error { return x.copyEncoded(to, resp.Body, codings) }}
 	}
@@ -209,6 +212,10 @@ func (x *exchange) whole(resp *http.Response) response {
 		defer masked.close()
 		return rewrite(to, masked)
 	}}
+}
+
+func isBodiless(status int) bool {
+	return status == http.StatusNoContent || status == http.StatusNotModified
 }
 
 func deleteHeaders(header http.Header, names ...string) {
@@ -315,7 +322,7 @@ func (x *exchange) writeHeader(resp *http.Response) {
 			header.Del("Content-Length") // in HTTP/1.1, only a chunked body has trailers
 		}
 	}
-	if resp.StatusCode == http.StatusNoContent || resp.StatusCode == http.StatusNotModified {
+	if isBodiless(resp.StatusCode) {
 		for _, name := range []string{"Content-Type", "Content-Length"} {
 			// net/http removes these headers from such responses, but only in their canonical form
 			header[strings.ToLower(name)], header[name] = header[name], nil

@@ -104,6 +104,9 @@ func describe(client *http.Client, r *http.Request) string {
 		body = bytes.ReplaceAll(body, []byte(parameters["boundary"]), nil) // the server chooses it at random
 		resp.Header.Set("Content-Type", "multipart")
 	}
+	if resp.StatusCode == http.StatusNoContent || resp.StatusCode == http.StatusNotModified {
+		err = nil // in HTTP/2, net/http expects a body of the stated length
+	}
 	if err != nil {
 		body = nil // the proxy withholds the last word of a truncated body
 	}
@@ -238,7 +241,7 @@ func generatedRequest(t *testing.T, seed uint64, base, authorization string) *ht
 //   - MLflow 3.18.2 puts the names of artifacts, such as "top 5%.csv" and "a;b.txt", into the path.
 //   - Gitea 1.25.5 responds with 401 to an LFS request for a missing repository.
 func TestHTTPIsTransparent(t *testing.T) {
-	for _, http2 := range []bool{false, true} {
+	for _, http2 := range []bool{true, false} {
 		options := startAPI(t, http2, generatedResponse)
 		b := startBroker(t, build(t, "http", options, "allow", "* /files/**"), login("job", canary))
 		roots := x509.NewCertPool()
