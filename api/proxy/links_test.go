@@ -11,7 +11,7 @@ import (
 //   - pypiserver 2.4.3 links to /packages/NAME (pypiserver/_app.py).
 //   - anthropic 2.25.0 requests a batch's absolute results_url (resources/messages/batches.py).
 //   - git-lfs 3.7.1 requests the absolute href of each action, including verify
-//     (docs/api/batch.md).
+//     (Git LFS Batch API).
 //   - pip 26.3.1 follows absolute links past a proxy (jwbron/egg#3458).
 func TestLinks(t *testing.T) {
 	const page, pip = `<a href="UP/v1/a">`, "Accept: application/vnd.pypi.simple.v1+json, text/html"

@@ -135,7 +135,7 @@ def test_openai_opens_a_websocket(connect, api):
 
 @pytest.mark.skipif(not shutil.which("micromamba"), reason="git-lfs comes from conda-forge")
 def test_git_lfs_pushes_verifies_and_fetches(connect, tmp_path):
-    """git-lfs 3.7.1 requests the absolute href of each action, with the headers that the server names (docs/api/batch.md).
+    """git-lfs 3.7.1 requests the absolute href of each action, with the headers that the server names (Git LFS Batch API).
 
     The server imitates Gitea 1.25.5, which repeats the request's Authorization header there.
     """
