@@ -82,7 +82,8 @@ type Config struct {
 	Logger *slog.Logger
 	// UserAgent is the program name that the client reports to the server.
 	UserAgent string
-	// Dial replaces the TCP dialer. It receives unresolved DNS names, unless Resolve is also set.
+	// Dial replaces the default dialer, which obeys HTTPS_PROXY and NO_PROXY. It receives unresolved
+	// DNS names, unless Resolve is also set.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Resolve replaces the system's resolver. It returns IP addresses.
 	Resolve func(ctx context.Context, host string) ([]string, error)

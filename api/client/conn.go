@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // conn is a connection to one node. It tracks three things that gRPC does not expose: whether a
@@ -132,8 +134,16 @@ func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if c.cfg.Dial != nil {
 		return c.cfg.Dial(ctx, addr)
 	}
-	var d net.Dialer
-	return d.DialContext(ctx, "tcp", addr)
+	return outbound.Dial(ctx, c.route(c.nameOf(addr)), addr)
+}
+
+// route returns how the client reaches a node, given as HOST:PORT before DNS resolution. If all of
+// Config.Addrs are reached directly, so is any leader that they name, even if NO_PROXY lacks it.
+func (c *Client) route(name string) outbound.Route {
+	if !slices.ContainsFunc(c.cfg.Addrs, func(a string) bool { return outbound.HTTPS.For(a) != outbound.Direct }) {
+		return outbound.Direct
+	}
+	return outbound.HTTPS.For(name)
 }
 
 func (n *conn) recordFailure(err error) { n.cause.Store(&err) }

@@ -7,13 +7,15 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A `name` is a node's HOST:PORT, from the configuration or from a response, together with its
 // resolved addresses. Client.mu guards the fields.
 type name struct {
 	text, host, port string
-	// true if the client needs no DNS lookup: the host is an IP address, or the dialer resolves it
+	// true if the client needs no DNS lookup: the host is an IP address, or a dialer or proxy resolves it
 	literal         bool
 	addrs           []string // resolved IP:PORT addresses; empty before the first DNS result
 	at              time.Time
@@ -41,7 +43,7 @@ func parseName(text string) *name {
 // newName creates a name from a HOST:PORT string, which must be valid according to parseName.
 func (c *Client) newName(text string) *name {
 	n := parseName(text)
-	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil {
+	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil || c.route(text) != outbound.Direct {
 		n.literal, n.addrs = true, []string{text}
 	}
 	return n

@@ -25,6 +25,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // TracesConfig configures the export of traces.
@@ -62,10 +64,16 @@ const (
 
 // NewTraces starts to send spans. It does not wait for the collector.
 func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
+	route := outbound.HTTPS
+	if cfg.Plaintext {
+		route = outbound.Public // spans name neither callers nor resources
+	}
+	dial := func(ctx context.Context, address string) (net.Conn, error) { return outbound.Dial(ctx, route, address) }
 	options := []otlptracegrpc.Option{
-		otlptracegrpc.WithEndpoint(cfg.Endpoint), otlptracegrpc.WithTimeout(spansWithin),
+		// With passthrough, gRPC does not resolve the name, which a proxy must get.
+		otlptracegrpc.WithEndpoint("passthrough:///" + cfg.Endpoint), otlptracegrpc.WithTimeout(spansWithin),
 		// The exporter sends one batch at a time, and the collector's response is only a status.
-		otlptracegrpc.WithDialOption(grpc.WithMaxHeaderListSize(16<<10),
+		otlptracegrpc.WithDialOption(grpc.WithMaxHeaderListSize(16<<10), grpc.WithContextDialer(dial),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<10))),
 		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{
 			Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: spansWithin,

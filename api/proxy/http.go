@@ -73,6 +73,7 @@ var (
 type httpAPI struct {
 	base         *url.URL // base URL of the upstream, without a trailing slash
 	rules        []httpRule
+	presets      []preset
 	auth, header string
 	user, prefix string
 	keyFields    []string
@@ -100,7 +101,6 @@ func newHTTP(o *options) Protocol {
 			""), prefix: o.text("pass_prefix", ""),
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
 		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
-		// leave Proxy unset, so that HTTPS_PROXY cannot send the API key to another host
 		transport: outbound.New(outbound.Config{TLS: config, Relay: true, KeepAlive: true}),
 	}
 	if name, ok := strings.CutPrefix(h.auth, "header:"); ok && httpguts.ValidHeaderFieldName(name) {
@@ -115,12 +115,16 @@ func newHTTP(o *options) Protocol {
 	o.require(h.checkPath == "" || h.checkPath[0] == '/', "check", "must begin with /")
 	const example = `"POST /chat/completions, GET /models/**"`
 	for _, text := range o.list("allow", example) {
+		if p, ok := presets()[text]; ok {
+			h.presets, h.checkPath = append(h.presets, p), cmp.Or(h.checkPath, p.check)
+			continue
+		}
 		method, path, _ := strings.Cut(text, " ")
 		partial := slices.ContainsFunc(strings.Split(strings.TrimSuffix(path, "/**"), "/"), func(s string) bool {
 			return s != "*" && strings.ContainsAny(s, "* ")
 		})
 		o.require((method == "*" || slices.Contains(httpMethods, method)) && isUnambiguousPath(path) && !partial,
-			"allow", "must list methods with paths, such as "+example)
+			"allow", "must list methods with paths, such as "+example+", or presets: "+presetNames())
 		h.rules = append(h.rules, httpRule{method, path})
 	}
 	return h
@@ -191,7 +195,8 @@ func (r httpRule) allows(method, escapedPath string) bool {
 func (h *httpAPI) allows(method, escapedPath string) bool {
 	path, err := url.PathUnescape(escapedPath)
 	return err == nil && isUnambiguousPath(path) && slices.Contains(httpMethods, method) &&
-		slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) })
+		(slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) }) ||
+			slices.ContainsFunc(h.presets, func(p preset) bool { return p.allows(method, escapedPath) }))
 }
 
 // oneConn is a net.Listener that yields a single connection.
@@ -277,8 +282,7 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusForbidden, errors.New(
 			"the query is malformed, or has a parameter such as _method that overrides the method")
 	case !h.allows(r.Method, cmp.Or(path, "/")):
-		return http.StatusForbidden, fmt.Errorf(
-			"the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
+		return http.StatusForbidden, notAllowed(r.Method, cmp.Or(path, "/"))
 	}
 	for name := range r.Header {
 		if plain := normalizeHeader(name); plain != normalizeHeader(h.header) && hasPrefix(plain, overrideHeaders) {

@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Protocol constants from the PostgreSQL manual, "Frontend/Backend Protocol", version 3.0.
@@ -350,8 +351,12 @@ func (p *postgres) open(
 	if err != nil {
 		return nil, err
 	}
-	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
+	if route != outbound.Direct {
+		c.LookupFunc = outbound.KeepName
+	}
+	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
+		conn, err := outbound.Dial(ctx, route, address)
 		if err != nil {
 			return nil, err
 		}
@@ -524,7 +529,9 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 // cancel asks the server to cancel the running query. It opens a new connection with the same TLS
 // settings as the session. The protocol reports neither success nor failure.
 func (s *pgSession) cancel(timeout time.Duration) {
-	conn, err := net.DialTimeout("tcp", s.server.Conn.RemoteAddr().String(), timeout)
+	ctx, stop := context.WithTimeout(context.Background(), timeout)
+	defer stop()
+	conn, err := outbound.Redial(ctx, s.server.Conn.RemoteAddr())
 	if err != nil {
 		return
 	}

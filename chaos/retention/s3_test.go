@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -22,6 +21,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // store is an S3 server (versitygw) with the buckets "locked" and "plain".
@@ -128,7 +128,7 @@ func TestS3Trial(t *testing.T) {
 		sender, err := sink.NewS3(sink.Settings{
 			Sink: fsm.Sink{Archive: true, LockFor: lock.Milliseconds(), Options: options("url", front.URL,
 				"bucket", bucket, "ca", ca)},
-			Credential: secret.New([]byte(credential)), Dial: new(net.Dialer).DialContext,
+			Credential: secret.New([]byte(credential)), Dial: outbound.Dial,
 		})
 		if err != nil {
 			return err

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Actions of the engine's audit records.
@@ -42,7 +42,7 @@ type Config struct {
 	Kinds map[string]Kind
 	// Dial connects to the servers that receive the audit log. If it is nil, any address is
 	// allowed.
-	Dial           func(ctx context.Context, network, address string) (net.Conn, error)
+	Dial           outbound.DialFunc
 	Directories    []string                 // see Settings.Directories
 	ArchiveAllowed func(bucket string) bool // see Settings.ArchiveAllowed
 	// OpenPrivate decrypts the confidential fields of an audit record. If OpenPrivate is nil, no
@@ -81,7 +81,7 @@ type Status struct {
 func New(cfg Config) *Engine {
 	cfg.Second = cmp.Or(cfg.Second, time.Second)
 	if cfg.Dial == nil {
-		cfg.Dial = new(net.Dialer).DialContext
+		cfg.Dial = outbound.Dial
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	e := &Engine{cfg: cfg, log: log.With("component", "sink"), workers: make(map[string]*worker)}

@@ -10,6 +10,8 @@ import (
 	"net/url"
 	"strings"
 
+	"golang.org/x/net/http/httpguts"
+
 	"github.com/hizo/hizo/transport/outbound"
 )
 
@@ -22,7 +24,7 @@ type httpsProtocol struct {
 	path        string // default path, used if the URL has none
 	contentType string // Content-Type of requests
 	scheme      string // scheme of the Authorization header
-	// names of the sink options that this protocol accepts besides url, ca, cert and user
+	// names of the sink options that this protocol accepts besides url, ca, cert, user and auth
 	options []string
 
 	encode func(b Batch, lines []Line) ([]byte, error)
@@ -33,12 +35,16 @@ type httpsProtocol struct {
 
 type httpsSender struct {
 	*endpoint
-	protocol  httpsProtocol
-	header    http.Header
+	protocol httpsProtocol
+	header   http.Header
+	// keyHeader or keyParameter names where the token goes, according to the option auth. If both
+	// are empty, it goes into the Authorization header.
+	keyHeader, keyParameter string
+
 	transport *outbound.Transport
 }
 
-// NewHTTPS returns a sender that posts JSON lines. Its options are url, ca, cert and user.
+// NewHTTPS returns a sender that posts JSON lines. Its options are url, ca, cert, user and auth.
 func NewHTTPS(s Settings) (Sender, error) {
 	return newHTTPSSender(s, httpsProtocol{
 		path: "/", contentType: "application/x-ndjson", scheme: "Bearer",
@@ -61,17 +67,41 @@ func newHTTPSSender(s Settings, protocol httpsProtocol) (Sender, error) {
 }
 
 func (h *httpsSender) configure(s Settings, protocol httpsProtocol) (err error) {
-	if h.endpoint, err = newEndpoint(s, "https", append(protocol.options, "user")...); err != nil {
+	if h.endpoint, err = newEndpoint(s, "https", append(protocol.options, "user", "auth")...); err != nil {
 		return err
 	}
 	if h.options["user"] != "" && h.token.Len() == 0 {
 		return errors.New("option user needs a password; give it with --credential-file")
+	}
+	if err := h.parseAuth(); err != nil {
+		return err
 	}
 	if strings.Trim(h.url.Path, "/") == "" {
 		h.url.Path = protocol.path
 	}
 	h.protocol, h.header = protocol, http.Header{"Content-Type": {protocol.contentType}, "User-Agent": {"hizo"}}
 	h.transport = outbound.New(outbound.Config{TLS: h.tls, Dial: h.dial, KeepAlive: true, MaxBody: maxBodyBytes})
+	return nil
+}
+
+// parseAuth reads the option auth, which is header:NAME or query:NAME.
+func (h *httpsSender) parseAuth() error {
+	auth, ok := h.options["auth"]
+	switch place, name, _ := strings.Cut(auth, ":"); {
+	case !ok:
+	case h.options["user"] != "":
+		return errors.New("the options auth and user exclude each other")
+	case h.token.Len() == 0:
+		return errors.New("option auth needs a key; give it with --credential-file")
+	case place == "header" && httpguts.ValidHeaderFieldName(name):
+		h.keyHeader = name
+	case place != "query" || name == "":
+		return errors.New("option auth must be header:NAME or query:NAME")
+	case h.url.Query().Has(name):
+		return errors.New("option url must not have the parameter that option auth names")
+	default:
+		h.keyParameter = name
+	}
 	return nil
 }
 
@@ -116,10 +146,16 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 		return httpsResponse{}, err
 	}
 	request.Header = h.header.Clone()
-	if user := h.options["user"]; user != "" {
-		request.SetBasicAuth(user, string(h.token.Reveal()))
-	} else if h.token.Len() > 0 {
-		request.Header.Set("Authorization", h.protocol.scheme+" "+string(h.token.Reveal()))
+	switch token := string(h.token.Reveal()); {
+	case h.keyHeader != "":
+		request.Header.Set(h.keyHeader, token)
+	case h.keyParameter != "": // added only now, because the errors of NewRequest quote the URL
+		pair := url.Values{h.keyParameter: {token}}.Encode()
+		request.URL.RawQuery = strings.TrimPrefix(request.URL.RawQuery+"&"+pair, "&")
+	case h.options["user"] != "":
+		request.SetBasicAuth(h.options["user"], token)
+	case token != "":
+		request.Header.Set("Authorization", h.protocol.scheme+" "+token)
 	}
 	response, err := h.transport.RoundTrip(request)
 	if err != nil {

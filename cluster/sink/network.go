@@ -2,20 +2,19 @@ package sink
 
 import (
 	"bytes"
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // networkTimeout limits each handshake, write, response and request. Without it, a slow receiver
@@ -28,7 +27,7 @@ type endpoint struct {
 	tls     *tls.Config
 	token   secret.Bytes // shares its memory with Settings.Credential
 	options map[string]string
-	dial    func(ctx context.Context, network, address string) (net.Conn, error)
+	dial    outbound.DialFunc
 }
 
 // newEndpoint parses the sink options "url", "ca" and "cert". It rejects other options unless the

@@ -23,6 +23,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 var collectorBin = flag.String("collector", "", "absolute path of the build of tools/collector")
@@ -95,7 +96,7 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 func networkSettings(kind, credential string, options map[string]string) sink.Settings {
 	return sink.Settings{
 		Sink:       fsm.Sink{Name: "siem", Kind: kind, Options: fsm.NewTargetOptions(options)},
-		Credential: secret.New([]byte(credential)), Dial: new(net.Dialer).DialContext,
+		Credential: secret.New([]byte(credential)), Dial: outbound.Dial,
 	}
 }
 

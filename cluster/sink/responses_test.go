@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // These tests simulate responses that real receivers don't give on demand, or only after minutes.
@@ -42,7 +43,7 @@ func withFakeReceiver(
 	t.Run(kind, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			settings := networkSettings(kind, token, all)
-			settings.Dial = func(context.Context, string, string) (net.Conn, error) {
+			settings.Dial = func(context.Context, outbound.Route, string) (net.Conn, error) {
 				near, far := net.Pipe()
 				go func() {
 					defer far.Close()

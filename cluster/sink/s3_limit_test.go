@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/pem"
 	"errors"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -27,7 +26,7 @@ func TestS3ResponsesAreBounded(t *testing.T) {
 			"ca": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})),
 		})},
 		Credential: secret.New([]byte("aws_access_key_id = a\naws_secret_access_key = b\n")),
-		Dial:       new(net.Dialer).DialContext,
+		Dial:       outbound.Dial,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -9,13 +9,13 @@ package sink
 import (
 	"context"
 	"errors"
-	"net"
 	"sync"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Kind creates the sender for one kind of sink. It validates the settings and rejects unknown
@@ -30,7 +30,7 @@ type Settings struct {
 
 	// Dial must be used for all connections. It blocks addresses that the node's configuration does
 	// not allow.
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	Dial outbound.DialFunc
 	// Directories are the absolute paths below which the node's configuration lets sinks write
 	// files.
 	Directories []string

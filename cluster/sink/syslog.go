@@ -10,6 +10,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A clean close by rsyslog is ambiguous: it can acknowledge a batch, or reject the client after the
@@ -119,7 +121,7 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 func (e *endpoint) withConnection(ctx context.Context, use func(*tls.Conn) error) error {
 	opening, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
-	raw, err := e.dial(opening, "tcp", e.url.Host)
+	raw, err := e.dial(opening, outbound.OtherTLS, e.url.Host)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/transport/outbound"
@@ -18,8 +17,8 @@ import (
 
 // Users who configure a rotation choose where a node sends requests. A node can reach addresses
 // that those users cannot: the node itself, link-local addresses, cloud metadata services and the
-// cluster members. Guard blocks these addresses. It checks the IP address that is about to be
-// dialed, so DNS rebinding does not bypass it.
+// cluster members. Guard blocks these addresses. See outbound.Guarded for DNS rebinding and forward
+// proxies.
 
 // blockedNetworks are blocked unless the node's configuration allows them.
 var blockedNetworks = func() []netip.Prefix {
@@ -46,13 +45,9 @@ type Guard struct {
 
 var errBlocked = errors.New("rejected by this node")
 
-// Control is called by a dialer with each address before it connects.
-func (g Guard) Control(ctx context.Context, _, address string, _ syscall.RawConn) error {
-	where, err := netip.ParseAddrPort(address)
-	if err != nil {
-		return fmt.Errorf("%w: %v", errBlocked, err)
-	}
-	return g.check(ctx, where.Addr())
+// Dial is an outbound.DialFunc that connects only to addresses that the guard allows.
+func (g Guard) Dial(ctx context.Context, route outbound.Route, address string) (net.Conn, error) {
+	return outbound.Guarded(g.check)(ctx, route, address)
 }
 
 func (g Guard) check(ctx context.Context, a netip.Addr) error {
@@ -93,14 +88,14 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 // GuardedDialer returns a dialer that is protected by a Guard. The `allow` and `members` arguments
 // become Guard.Allow and Guard.Cluster. The `setting` argument is the configuration key that error
 // messages tell the user to change.
-func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
+func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) outbound.DialFunc {
 	g := Guard{Allow: allow, Cluster: members}
-	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
-		if err := g.Control(ctx, network, address, c); err != nil {
+	return outbound.Guarded(func(ctx context.Context, a netip.Addr) error {
+		if err := g.check(ctx, a); err != nil {
 			return fmt.Errorf("%w; %s in the node's configuration can allow it", err, setting)
 		}
 		return nil
-	}}
+	})
 }
 
 // CheckURL returns an error if the URL's host is a blocked IP address. Host names are checked
@@ -121,14 +116,24 @@ func (g Guard) CheckURL(u *url.URL) error {
 func (g Guard) Transport(roots *x509.CertPool, serverName string) *outbound.Transport {
 	return outbound.New(outbound.Config{
 		TLS:  &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots, ServerName: serverName},
-		Dial: (&net.Dialer{ControlContext: g.Control}).DialContext, MaxBody: 256 << 10,
+		Dial: g.Dial, MaxBody: 256 << 10,
 	})
 }
 
-// DialDatabase connects to a database server for one step. The server may send 4 MiB in all, which
-// bounds the rows that a driver collects.
-func DialDatabase(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+// Route returns how a protocol other than HTTP reaches the server: through the proxy in ALL_PROXY,
+// or directly.
+func (a Address) Route() outbound.Route { return outbound.OtherTLS.IfTLS(a.TLS).For(a.String()) }
+
+// Dial opens a TCP connection to the server, for a protocol other than HTTP. It does not start TLS.
+func (a Address) Dial(ctx context.Context) (net.Conn, error) {
+	return outbound.Dial(ctx, a.Route(), a.String())
+}
+
+// DialDatabase is the dial function of a database driver, for one step. The driver may have
+// resolved the host in `address`. The server may send 4 MiB in all, which bounds the rows that a
+// driver collects.
+func (a Address) DialDatabase(ctx context.Context, _, address string) (net.Conn, error) {
+	conn, err := outbound.Dial(ctx, a.Route(), address)
 	if err != nil {
 		return nil, err
 	}

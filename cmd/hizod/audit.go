@@ -22,9 +22,9 @@ func newSinks(
 	if err != nil {
 		return nil, err
 	}
-	dialer := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
+	dial := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
 	return sink.New(sink.Config{
-		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate,
+		Kinds: sink.Kinds(), Dial: dial, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate,
 		Logger: log, Metrics: metrics,
 		ArchiveAllowed: func(bucket string) bool { return development || slices.Contains(c.ArchiveBuckets, bucket) },
 	}), nil

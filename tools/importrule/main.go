@@ -1,5 +1,5 @@
 // Command importrule checks the layout of this repository: the direction of imports, the size of
-// packages, and that all outgoing HTTP uses one transport. The rules are in rule.go.
+// packages, and that all outgoing connections use one package. The rules are in rule.go.
 //
 //	importrule ROOT
 //
@@ -105,8 +105,8 @@ func checkFile(root, path string, sizes map[string]size, imports map[string][]st
 	}
 	var violations []string
 	if !test {
-		for _, at := range httpViolations(dir, file) {
-			violations = append(violations, fmt.Sprintf("%s:%d: outgoing HTTP must use %s",
+		for _, at := range outboundViolations(filepath.ToSlash(relative), file) {
+			violations = append(violations, fmt.Sprintf("%s:%d: outgoing connections must use %s",
 				filepath.ToSlash(relative), set.Position(at).Line, outbound))
 		}
 	}

@@ -136,16 +136,40 @@ var httpClients = map[string][]string{
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp": nil,
 }
 
-// httpViolations returns the places where a non-test file in dir uses one of httpClients, or
-// configures the S3 client without a transport.
-func httpViolations(dir string, file *ast.File) (found []token.Pos) {
+// dialers lists, by import path, the names that open a connection without the rules for forward
+// proxies in package outbound.
+var dialers = map[string][]string{
+	"net":                        {"Dial", "DialTCP", "DialTimeout", "Dialer"},
+	"crypto/tls":                 {"Dial", "DialWithDialer", "Dialer"},
+	"google.golang.org/grpc":     {"Dial", "DialContext", "NewClient"},
+	"github.com/go-ldap/ldap/v3": {"Dial", "DialTLS", "DialURL"},
+}
+
+// ownDialers lists the files that may use dialers. It enumerates all kinds of connection that never
+// use a forward proxy.
+var ownDialers = []string{
+	// between nodes
+	"transport/network.go", "transport/clients.go", "cluster/internal/membership/join.go",
+	"cluster/internal/replica/peers.go", "cmd/hizod/recover.go",
+	// Unix sockets and loopback
+	"cmd/hizo/internal/agent/socket.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
+	"cmd/hizod/internal/dev/cluster.go", "cmd/hizod/internal/dev/web.go", "crypto/seal/swtpm/swtpm.go",
+	"crypto/seal/tpm/conn.go",
+	// passes outbound.Dial to gRPC
+	"api/client/conn.go",
+}
+
+// outboundViolations returns the places where a non-test file uses one of httpClients or dialers, or
+// configures the S3 client without a transport. The filename is relative to the module's root.
+func outboundViolations(filename string, file *ast.File) (found []token.Pos) {
+	dir := path.Dir(filename)
 	if dir == outbound || within(dir, "chaos") || isTestKit(dir) {
 		return nil
 	}
 	paths := map[string]string{} // import paths by the name under which the file uses them
 	for _, spec := range file.Imports {
 		imported := strings.Trim(spec.Path.Value, `"`)
-		name := path.Base(strings.TrimSuffix(imported, "-go/v7"))
+		name := path.Base(strings.TrimSuffix(strings.TrimSuffix(imported, "-go/v7"), "/v3"))
 		if spec.Name != nil {
 			name = spec.Name.Name
 		}
@@ -163,7 +187,8 @@ func httpViolations(dir string, file *ast.File) (found []token.Pos) {
 		return "", ""
 	}
 	ast.Inspect(file, func(n ast.Node) bool {
-		if imported, name := resolve(n); slices.Contains(httpClients[imported], name) {
+		if imported, name := resolve(n); slices.Contains(httpClients[imported], name) ||
+			slices.Contains(dialers[imported], name) && !slices.Contains(ownDialers, filename) {
 			found = append(found, n.Pos())
 		}
 		if literal, ok := n.(*ast.CompositeLit); ok {

@@ -154,7 +154,7 @@ func TestClientDoesNotLinkPrometheus(t *testing.T) {
 	}
 }
 
-func TestOutgoingHTTPUsesOneTransport(t *testing.T) {
+func TestOutgoingConnectionsUseOnePackage(t *testing.T) {
 	const own = `import "net/http"; var _ = &http.Transport{}`
 	for _, c := range []struct {
 		file, source string
@@ -167,6 +167,10 @@ func TestOutgoingHTTPUsesOneTransport(t *testing.T) {
 		{"api/a.go", `import "` + minio + `"; var _ = minio.Options{Secure: true}`, 1},
 		{"api/a.go", `import "` + minio + `"; var _ = minio.Options{Transport: t}`, 0},
 		{"api/a.go", `import "net/http"; var _ http.Handler`, 0},
+		{"api/a.go", `import "net"; var _, _ = new(net.Dialer), net.Dial`, 2},
+		{"api/a.go", `import "google.golang.org/grpc"; var _ = grpc.NewClient`, 1},
+		{"api/a.go", `import "github.com/go-ldap/ldap/v3"; var _ = ldap.DialURL`, 1},
+		{"transport/network.go", `import "net"; var _ net.Dialer`, 0},
 		{"api/a_test.go", own, 0},
 		{outbound + "/a.go", own, 0},
 	} {

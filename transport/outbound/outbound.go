@@ -1,6 +1,7 @@
-// Package outbound bounds the memory that other servers can make this process use. Transport is the
-// only HTTP client of the product: tools/importrule rejects any other. LimitConn does the same for
-// the drivers of other protocols.
+// Package outbound opens all connections to other servers, except those between nodes. Dial decides
+// whether a connection uses a forward proxy. Transport is the only HTTP client of the product, and
+// bounds the memory that a server can make this process use. LimitConn does the same for the
+// drivers of other protocols. tools/importrule rejects other dialers and HTTP clients.
 package outbound
 
 import (
@@ -44,11 +45,12 @@ var (
 // Config configures a Transport. The zero value is valid.
 type Config struct {
 	TLS *tls.Config // nil trusts the system's CAs
-	// Dial opens connections; nil selects a plain net.Dialer.
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Proxy obeys HTTPS_PROXY and the like. A proxy resolves host names itself, so it bypasses any
-	// address check in Dial.
-	Proxy bool
+	// Dial opens connections; nil selects the function Dial. https URLs have the route HTTPS, and
+	// http URLs the route Direct.
+	Dial DialFunc
+	// Public sends requests for http URLs to the proxy in HTTP_PROXY, which can read them. Set it
+	// only if they carry no credential, and never together with Dial, which it would bypass.
+	Public bool
 	// KeepAlive reuses connections. Idle ones are closed after 30 s, or by CloseIdleConnections.
 	KeepAlive     bool
 	HeaderTimeout time.Duration // time allowed for the response's headers; 0 leaves it to the context
@@ -79,21 +81,21 @@ func New(c Config) *Transport {
 		DisableKeepAlives: !c.KeepAlive, IdleConnTimeout: 30 * time.Second,
 		DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
 	}}
-	if c.Proxy {
-		t.base.Proxy = http.ProxyFromEnvironment
+	if c.Public {
+		t.base.Proxy = publicProxy
 	}
 	if c.Relay {
 		t.slots, t.base.ForceAttemptHTTP2, t.base.MaxIdleConnsPerHost = relayed, true, 64
 		t.base.MaxResponseHeaderBytes, t.base.TLSHandshakeTimeout = 256<<10, 30*time.Second
 	}
 	if c.Dial == nil {
-		c.Dial = new(net.Dialer).DialContext
+		c.Dial = Dial
 	}
 	// net/http goes on dialing after a request is canceled, so the dial needs its own timeout.
-	t.base.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+	t.base.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, t.base.TLSHandshakeTimeout)
 		defer cancel()
-		return c.Dial(ctx, network, address)
+		return c.Dial(ctx, ctx.Value(routeKey{}).(Route), address)
 	}
 	return t
 }
@@ -102,7 +104,7 @@ func New(c Config) *Transport {
 // request's context ends. If no slot is free, RoundTrip returns ErrBusy and sends nothing. Reading
 // more than Config.MaxBody bytes of the body fails with ErrTooLarge.
 func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
-	ctx, cancel := context.WithCancelCause(r.Context())
+	ctx, cancel := context.WithCancelCause(withRoute(r.Context(), r))
 	slot, ok := t.slots.Take(limit.Client{{Name: strings.ToLower(r.URL.Host)}}, 1, func() { cancel(ErrBusy) })
 	if !ok {
 		cancel(nil)

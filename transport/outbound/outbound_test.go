@@ -80,7 +80,7 @@ func TestHangingDestinationsStarveNoOther(t *testing.T) {
 	defer s.Close()
 	// Each request has its own Transport, because the limits are those of the process.
 	open := func(host string) (*http.Response, error) {
-		return get(t.Context(), New(Config{Dial: func(context.Context, string, string) (net.Conn, error) {
+		return get(t.Context(), New(Config{Dial: func(context.Context, Route, string) (net.Conn, error) {
 			return net.Dial("tcp", s.Listener.Addr().String())
 		}}), "http://"+host)
 	}

@@ -9,14 +9,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
@@ -114,12 +112,12 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 			return nil, configError("ca", "holds no certificate in PEM")
 		}
 	}
-	dialer := new(net.Dialer)
+	dial := outbound.Dial
 	if !c.Local {
-		dialer.Control = denyLocalAddr
+		dial = outbound.Guarded(denyLocalAddr)
 	}
 	return &remote{conf: c, fetcher: f, transport: outbound.New(outbound.Config{
-		TLS: conf, Dial: dialer.DialContext, MaxBody: MaxKeySet,
+		TLS: conf, Dial: dial, MaxBody: MaxKeySet,
 	})}, nil
 }
 
@@ -154,9 +152,8 @@ func (i *Issuer) FetchFailure() string {
 
 // denyLocalAddr blocks loopback, link-local and similar addresses, to prevent SSRF: an issuer's URL
 // could otherwise reach services that trust this machine, or a cloud metadata service.
-func denyLocalAddr(_, address string, _ syscall.RawConn) error {
-	at, err := netip.ParseAddrPort(address)
-	if err != nil || isLocalAddr(at.Addr()) {
+func denyLocalAddr(_ context.Context, addr netip.Addr) error {
+	if isLocalAddr(addr) {
 		return errLocal
 	}
 	return nil
@@ -300,6 +297,9 @@ func reasonOf(err error) string {
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "its certificate does not verify: put the issuer with --ca if it has a CA of its own"
+	}
+	if e, ok := errors.AsType[*outbound.ProxyError](err); ok {
+		return e.Error()
 	}
 	if e, ok := errors.AsType[statusError](err); ok {
 		return e.Error()

@@ -86,7 +86,8 @@ func Open(cfg Config) (*Bucket, error) {
 		}
 	}
 	b.transport = outbound.New(outbound.Config{
-		TLS: secure, Proxy: true, KeepAlive: true, HeaderTimeout: time.Minute, MaxBody: maxPage, IsDownload: IsGetObject,
+		TLS: secure, KeepAlive: true, HeaderTimeout: time.Minute, MaxBody: maxPage, IsDownload: IsGetObject,
+		Public: true, // requests carry a signature instead of the key, and backups are encrypted
 	})
 	return b, nil
 }

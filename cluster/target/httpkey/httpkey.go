@@ -10,7 +10,6 @@ import (
 	"crypto/tls"
 	"fmt"
 	"maps"
-	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -86,7 +85,7 @@ func (h rotator) call(name string, a target.Attempt, f func(*call) error) error 
 	if a.Old == nil {
 		c.scopes["now"] = target.Value{c.Fields.UsernameField: secret.Copy([]byte(c.InitialUsername))}
 	}
-	c.api = jsonapi.NewClient(c.Step, c.url, c.tls, &net.Dialer{ControlContext: h.guard.Control})
+	c.api = jsonapi.NewClient(c.Step, c.url, c.tls, h.guard.Dial)
 	defer c.api.Close()
 	return f(c)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"net"
 	"time"
 
 	"github.com/go-ldap/ldap/v3"
@@ -36,7 +35,9 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 		return nil, c.Permanent(
 			"a login is missing: the secret and the administrator's secret need a DN as username, and a password")
 	}
-	raw, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", at.String())
+	dialing, cancel := context.WithTimeout(ctx, 3*time.Second)
+	raw, err := at.Dial(dialing)
+	cancel()
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil, c.NetworkError(ctx, at, err)

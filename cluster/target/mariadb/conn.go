@@ -54,7 +54,7 @@ func openSession(
 	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
 ) (*session, error) {
 	c := mysql.NewConfig()
-	c.Net, c.Addr, c.TLS, c.DialFunc = "tcp", a.String(), a.TLS, target.DialDatabase
+	c.Net, c.Addr, c.TLS, c.DialFunc = "tcp", a.String(), a.TLS, a.DialDatabase
 	c.User, c.Passwd = l.Username, string(l.Password.Reveal())
 	c.AllowCleartextPasswords, c.AllowOldPasswords, c.AllowFallbackToPlaintext = false, false, false
 	c.MultiStatements = multiStatements

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // transactionLimits sets server-side timeouts for a transaction. If a Hizo node hangs, PostgreSQL
@@ -58,7 +59,10 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
 	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
-	c.DialFunc, c.MaxProtocolMessageBodyLen = target.DialDatabase, maxMessageBytes
+	c.DialFunc, c.MaxProtocolMessageBodyLen = server.DialDatabase, maxMessageBytes
+	if server.Route() != outbound.Direct {
+		c.LookupFunc = outbound.KeepName
+	}
 	// never send the password itself, and reject a server that skips authentication
 	c.RequireAuth = "scram-sha-256"
 	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // discard notices, which are untrusted text

@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"strconv"
 	"sync"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const defaultPort = 5432
@@ -138,7 +138,7 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	}
 	for _, at := range c.companions {
 		all.Go(func() {
-			if conn, err := new(net.Dialer).DialContext(ctx, "tcp", at.String()); err == nil {
+			if conn, err := outbound.Dial(ctx, outbound.HTTPS.IfTLS(at.TLS), at.String()); err == nil {
 				_ = conn.Close() // nothing was sent, so a close error is harmless
 				n.Add(1)
 			}

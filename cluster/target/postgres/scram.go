@@ -104,7 +104,7 @@ var (
 func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address.String())
+	conn, err := s.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}

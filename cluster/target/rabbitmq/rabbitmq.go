@@ -18,10 +18,17 @@ import (
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/internal/jsonapi"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // dialTimeout is short, so that one unreachable node leaves time to try the others.
 const dialTimeout = 2 * time.Second
+
+func dial(ctx context.Context, route outbound.Route, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	return outbound.Dial(ctx, route, address)
+}
 
 // rotator implements target.Target.
 type rotator struct{}
@@ -68,7 +75,7 @@ func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 		if host.TLS == nil {
 			base.Scheme = "http"
 		}
-		node := jsonapi.NewClient(c.Step, base, host.TLS, &net.Dialer{Timeout: dialTimeout})
+		node := jsonapi.NewClient(c.Step, base, host.TLS, dial)
 		defer node.Close()
 		c.nodes = append(c.nodes, node)
 	}
@@ -116,7 +123,7 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 	if i >= len(c.hosts) {
 		return false
 	}
-	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", c.hosts[i].String())
+	conn, err := dial(ctx, outbound.HTTPS.IfTLS(c.hosts[i].TLS), c.hosts[i].String())
 	if err == nil {
 		_ = conn.Close() // nothing was sent, so a close error is harmless
 	}

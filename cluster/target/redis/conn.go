@@ -49,12 +49,13 @@ func dialAndLogin(ctx context.Context, s target.Step, a target.Address, l target
 }
 
 func dial(ctx context.Context, s target.Step, a target.Address) (*connection, error) {
-	var conn net.Conn
-	var err error
-	if a.TLS != nil {
-		conn, err = (&tls.Dialer{Config: a.TLS}).DialContext(ctx, "tcp", a.String())
-	} else {
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", a.String())
+	conn, err := a.Dial(ctx)
+	if err == nil && a.TLS != nil {
+		secure := tls.Client(conn, a.TLS)
+		if err = secure.HandshakeContext(ctx); err != nil {
+			_ = conn.Close()
+		}
+		conn = secure
 	}
 	if err != nil {
 		return nil, loginError(ctx, s, a, err, "")

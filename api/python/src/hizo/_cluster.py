@@ -9,6 +9,7 @@ import sys
 import time
 from typing import Any
 
+from . import _proxy
 from ._errors import Denied, Error, Invalid, Unavailable, from_reason
 from ._http import Call, Endpoint
 from ._secret import Secret
@@ -47,6 +48,7 @@ class Cluster(Endpoint):
         if not all(re.fullmatch(r"[^/\s]+:\d{1,5}", address) for address in addrs):
             raise Invalid("INVALID", "an address of the cluster is not HOST:PORT", "correct HIZO_ADDRS")
         self._addrs = addrs
+        self._configured = list(addrs)  # _addrs also gets the addresses of leaders
         self._next = addrs[0]
         self._turn = 0
         self._cacert = cacert
@@ -93,9 +95,8 @@ class Cluster(Endpoint):
             tls.load_verify_locations(self._cacert)
         except OSError as error:
             raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
-        host, _, port = address.rpartition(":")
         timeout = min(timeout, _CONNECT_TIMEOUT)
-        with socket.create_connection((host.strip("[]"), int(port)), timeout) as plain:
+        with _proxy.connect(address, self._configured, timeout) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             secure = TLSSocket(plain, tls)
         try:

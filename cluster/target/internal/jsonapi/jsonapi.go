@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -28,7 +27,7 @@ const (
 )
 
 // Client calls a JSON API at one origin, for the duration of one rotation step. It follows no
-// redirects and uses no proxy.
+// redirects.
 type Client struct {
 	target.Step
 	Base      *url.URL
@@ -37,9 +36,9 @@ type Client struct {
 
 // NewClient returns a client for the API at the given base URL. Its errors name the given rotation
 // step.
-func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
+func NewClient(s target.Step, base *url.URL, config *tls.Config, dial outbound.DialFunc) Client {
 	return Client{s, base, outbound.New(outbound.Config{
-		TLS: config, Dial: dialer.DialContext, KeepAlive: true, MaxBody: maxResponseBytes,
+		TLS: config, Dial: dial, KeepAlive: true, MaxBody: maxResponseBytes,
 	})}
 }
 

@@ -428,7 +428,7 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 	supervisor := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer supervisor.Close()
 	status, err := supervise.Run(ctx, supervise.Config{
-		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ},
+		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ, listeners: a.cfg.listeners()},
 		Supervisor: supervisor, First: first, Updates: a.updates,
 		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
 		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop,

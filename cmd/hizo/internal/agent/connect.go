@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/broker"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
@@ -31,7 +29,7 @@ type ConnectConfig struct {
 	// has the listener's password. The default is the agent's user.
 	Users []string `yaml:"users"`
 	// EnvFile is a file to which the agent writes the listener's connection details, such as its
-	// URL and password, as shell variables.
+	// URL and password, as a shell script.
 	EnvFile string `yaml:"env_file"`
 
 	upstream name.Upstream
@@ -174,13 +172,7 @@ func (c *ConnectConfig) earlierPass() string {
 		return ""
 	}
 	text, _ := io.ReadAll(f)
-	variables, _ := dotenv.Parse(string(text))
-	for _, v := range variables {
-		if v.Name == strings.ToUpper(name.ConnectPass) {
-			return v.Value
-		}
-	}
-	return ""
+	return broker.PassOfScript(string(text))
 }
 
 func (c *ConnectConfig) publish(at broker.Endpoint) error {
@@ -191,12 +183,7 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 		return err
 	}
 	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
-		for _, field := range slices.Sorted(maps.Keys(at)) {
-			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field),
-				strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
-				return err
-			}
-		}
-		return f.Chmod(c.mode())
+		_, err := f.WriteString(at.Script())
+		return errors.Join(err, f.Chmod(c.mode()))
 	})
 }

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,7 +28,8 @@ type job struct {
 	argv  []string
 	needs []string
 
-	environ []string // base environment, without the secret values
+	environ   []string // base environment, without the secret values
+	listeners []string // addresses of the agent's listeners
 }
 
 // Update implements supervise.Job. It is a no-op, because the agent writes the files itself.
@@ -60,5 +62,14 @@ func (j *job) Command(set *values.Set) (child.Command, error) {
 		}
 		cmd.Env = append(cmd.Env, v.Name+"="+string(v.Bytes.Reveal()))
 	}
+	cmd.Env = values.BypassProxy(cmd.Env, set, j.listeners...)
 	return cmd, nil
+}
+
+// listeners returns the listen settings of the credential proxy, the Vault API and the AWS API.
+func (c *Config) listeners() (all []string) {
+	for _, l := range c.Connect {
+		all = append(all, l.Listen)
+	}
+	return append(all, cmp.Or(c.VaultAPI, &VaultConfig{}).Listen, cmp.Or(c.AWS, &AWSConfig{}).Listen)
 }

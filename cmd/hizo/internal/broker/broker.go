@@ -181,13 +181,14 @@ func signal(to chan<- struct{}) {
 	}
 }
 
-// Close closes all connections, records the connection count in the audit log, revokes the leases,
-// and wipes the credentials.
+// Close closes all connections, reports the denied requests, records the connection count in the
+// audit log, revokes the leases, and wipes the credentials.
 func (b *Broker) Close(ctx context.Context) error {
 	b.end()
 	b.opening.Lock()
 	defer b.opening.Unlock()
 	b.working.Wait()
+	b.ReportDenials()
 	b.endRecords()
 	var errs []error
 	for _, u := range b.upstreams {

@@ -40,6 +40,7 @@ func (u *upstream) serve(conn net.Conn, pass string) {
 	delete(u.connections, c)
 	u.b.mu.Unlock()
 	if err != nil {
+		u.recordDenial(err)
 		u.reportFailure(err)
 	}
 }

@@ -43,6 +43,7 @@ type upstream struct {
 	// when the broker last replaced a lease because the upstream server rejected it
 	leaseTried        time.Time
 	lastFailureReport time.Time
+	denials           denials
 }
 
 // route describes an upstream's server and the requests that jobs are allowed to send to it. Each

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"fmt"
+	"net/url"
+	"regexp"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
@@ -61,8 +63,8 @@ func (p *VaultPrefix) UnmarshalText(text []byte) error {
 }
 
 // ParseOptions parses the --option flags: NAME=VALUE, or NAME=@FILE for a file's content. If a name
-// is repeated, the last value wins.
-func ParseOptions(list []string) (map[string]string, error) {
+// is repeated, the last value wins. Each option passes CheckRecordedURL.
+func (s *Session) ParseOptions(list []string) (map[string]string, error) {
 	out := make(map[string]string, len(list))
 	for _, text := range list {
 		option, value, ok := strings.Cut(text, "=")
@@ -76,9 +78,35 @@ func ParseOptions(list []string) (map[string]string, error) {
 			}
 			value = string(content)
 		}
+		if err := s.CheckRecordedURL("option "+option, value); err != nil {
+			return nil, err
+		}
 		out[option] = value
 	}
 	return out, nil
+}
+
+// keyParameter matches a query parameter that has a value, and whose name suggests a credential.
+// Azure Functions call theirs "code".
+var keyParameter = regexp.MustCompile(
+	`(?i)^[\w.-]*(key|token|secret|pass|pwd|auth|credential|jwt|bearer|signature)[\w.-]*$|^(sig|code)$`)
+
+// CheckRecordedURL warns if value is a URL with a query parameter that looks like a credential. Call
+// it before sending a setting that the cluster stores unencrypted and audits. At a terminal, it
+// returns an error unless the user confirms. `what` names the setting.
+func (s *Session) CheckRecordedURL(what, value string) error {
+	base, query, _ := strings.Cut(strings.TrimSpace(value), "?")
+	if !strings.Contains(base, "://") {
+		return nil
+	}
+	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
+		escaped, content, _ := strings.Cut(pair, "=")
+		if parameter, _ := url.QueryUnescape(escaped); content != "" && keyParameter.MatchString(parameter) {
+			s.Note("warning: %s: the URL's parameter %.64s looks like a credential. Settings are not secret, and the audit log keeps them. An audit sink takes a key with --option auth=query:NAME --credential-file FILE", what, parameter)
+			return s.Confirm("Send this URL to the cluster?", !s.Interactive())
+		}
+	}
+	return nil
 }
 
 // PageSize returns the page size for the next list request, given the value of --limit and the

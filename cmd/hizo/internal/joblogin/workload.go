@@ -258,7 +258,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	}
 	req.Header.Set("Authorization", "Bearer "+bearer)
 	req.Header.Set("Accept", "application/json")
-	resp, err := outbound.New(outbound.Config{Proxy: true, MaxBody: 4 * maxIdentity}).RoundTrip(req)
+	resp, err := outbound.New(outbound.Config{MaxBody: 4 * maxIdentity}).RoundTrip(req)
 	if err != nil {
 		return "", platformOutage("no token came from GitHub: %v", err)
 	}

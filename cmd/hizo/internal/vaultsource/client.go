@@ -74,7 +74,7 @@ func FromEnvironment() (*Client, error) {
 		}
 		conf.Certificates = []tls.Certificate{pair}
 	}
-	c.transport = outbound.New(outbound.Config{TLS: conf, Proxy: true, KeepAlive: true, MaxBody: maxResponse})
+	c.transport = outbound.New(outbound.Config{TLS: conf, KeepAlive: true, MaxBody: maxResponse})
 	return c, nil
 }
 

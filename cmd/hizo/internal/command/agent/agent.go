@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/agent"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -89,6 +90,11 @@ func (c *Cmd) Run(s *cli.Session) error {
 	keep, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.KeepAlive(keep, s, warn)
+	go func() { // an agent may run for months, so it does not wait for its end
+		for values.Sleep(keep, time.Minute) {
+			b.ReportDenials()
+		}
+	}()
 	code, err := a.Run(ctx)
 	if err != nil {
 		return launch.CannotStart(s, "the command", err)

@@ -40,7 +40,7 @@ func (f *sinkFlags) read(s *cli.Session) (sink *hizov1.Sink, credential []byte, 
 		Name: f.Name, Kind: f.Kind, Private: f.Private, Archive: f.Archive, LockForSeconds: f.LockFor.Seconds(),
 		From: f.From,
 	}
-	if sink.Options, err = cli.ParseOptions(f.Option); err == nil && f.CredentialFile != "" {
+	if sink.Options, err = s.ParseOptions(f.Option); err == nil && f.CredentialFile != "" {
 		credential, err = s.ReadSecretFile(f.CredentialFile, "credential")
 	}
 	return sink, credential, err

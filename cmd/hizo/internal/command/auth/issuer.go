@@ -48,6 +48,9 @@ const (
 )
 
 func (c *issuerPutCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.CheckRecordedURL("--keys-url", c.KeysURL); err != nil {
+		return err
+	}
 	in := &hizov1.Issuer{
 		Name: c.Name, Kind: "oidc", Url: c.URL, KeysUrl: c.KeysURL, AllowLocal: c.AllowLocal, Audiences: c.Audience,
 		Algorithms: c.Algorithm, Once: c.Once, MaxAgeSeconds: c.MaxAge.Seconds(),

@@ -27,7 +27,7 @@ type rolePutCmd struct {
 }
 
 func (c *rolePutCmd) Run(s *cli.Session, cl *client.Client) error {
-	config, err := cli.ParseOptions(c.Option)
+	config, err := s.ParseOptions(c.Option)
 	if err != nil {
 		return err
 	}

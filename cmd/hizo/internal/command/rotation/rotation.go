@@ -55,7 +55,7 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Every == 0 && c.Cron == "" {
 		return errors.New("the time of the rotations is missing: pass --every 24h, or --cron \"0 3 * * *\" with --tz")
 	}
-	options, err := cli.ParseOptions(c.Option)
+	options, err := s.ParseOptions(c.Option)
 	if err != nil {
 		return err
 	}

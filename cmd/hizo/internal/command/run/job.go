@@ -114,6 +114,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 			return cmd, err
 		}
 	}
+	cmd.Env = values.BypassProxy(cmd.Env, set)
 	if j.masks != nil {
 		cmd.Masks = j.masks.with(set)
 	}

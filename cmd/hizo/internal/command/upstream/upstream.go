@@ -40,7 +40,7 @@ type putCmd struct {
 }
 
 func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
-	options, err := cli.ParseOptions(c.Option)
+	options, err := s.ParseOptions(c.Option)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,76 @@
+package values
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"runtime"
+	"slices"
+	"strings"
+)
+
+// BypassProxy returns a job's environment with the job's local listeners added to no_proxy and
+// NO_PROXY. Otherwise curl, requests and httpx would send their requests for these listeners,
+// including the pass, to the forward proxy in HTTP_PROXY.
+//
+// Each listener is IP:PORT; other strings, such as socket paths, are ignored. 127.0.0.1 is added if
+// set has an address of the credential proxy.
+//
+// Existing entries stay. Clients disagree on which of the two variables takes precedence, so one
+// that is missing or empty starts as a copy of the other. The value "*" is kept as it is, because
+// curl and Python treat it as a wildcard only if it stands alone.
+func BypassProxy(env []string, set *Set, listeners ...string) []string {
+	var hosts []string
+	if slices.ContainsFunc(set.WithParts(), func(v Value) bool { return v.Brokered }) {
+		hosts = append(hosts, "127.0.0.1")
+	}
+	for _, l := range listeners {
+		if at, err := netip.ParseAddrPort(l); err == nil {
+			hosts = append(hosts, at.Addr().String())
+		}
+	}
+	// On macOS and Windows, Python ignores the system's proxy settings as soon as any variable
+	// named *_proxy is set (urllib.request.getproxies). So do not set the first one.
+	if len(hosts) == 0 || runtime.GOOS != "linux" && !slices.ContainsFunc(env, func(entry string) bool {
+		name, value, _ := strings.Cut(entry, "=")
+		return value != "" && strings.HasSuffix(strings.ToLower(name), "_proxy")
+	}) {
+		return env
+	}
+	names := []string{"no_proxy", "NO_PROXY"}
+	if runtime.GOOS == "windows" { // names are case-insensitive
+		names = names[1:]
+	}
+	old := make([]string, 2)
+	env = slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
+		name, value, _ := strings.Cut(entry, "=")
+		i := slices.IndexFunc(names, func(n string) bool { return listed([]string{n}, name) })
+		if i >= 0 {
+			old[i] = value
+		}
+		return i >= 0
+	})
+	for i, name := range names {
+		list := cmp.Or(old[i], old[1-i])
+		for _, host := range hosts {
+			if list == "" {
+				list = host
+			} else if list != "*" && !slices.Contains(strings.Split(list, ","), host) {
+				list += "," + host
+			}
+		}
+		env = append(env, name+"="+list)
+	}
+	return env
+}
+
+// BypassProxyScript returns POSIX shell commands that do what BypassProxy does, for one IP address.
+// No line is a plain assignment, so systemd's EnvironmentFile= skips them all.
+func BypassProxyScript(host string) string {
+	script := `if :; then export no_proxy="${no_proxy:-${NO_PROXY:-}}" NO_PROXY="${NO_PROXY:-${no_proxy:-}}"; fi` + "\n"
+	for _, name := range []string{"no_proxy", "NO_PROXY"} {
+		script += fmt.Sprintf(`case ",$%[1]s," in ',*,' | *,%[2]s,*) ;; *) %[1]s="${%[1]s:+$%[1]s,}%[2]s" ;; esac`+"\n",
+			name, host)
+	}
+	return script
+}

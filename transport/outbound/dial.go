@@ -1,0 +1,273 @@
+package outbound
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/http/httpproxy"
+	"golang.org/x/net/proxy"
+)
+
+// Route names the environment variable that selects the forward proxy of a connection. The
+// lowercase form of a variable takes precedence, as in curl and Python. Its value is
+// [SCHEME://][USER:PASSWORD@]HOST[:PORT], with the scheme http (the default), https, socks5 or
+// socks5h.
+//
+// A connection that is not encrypted and may carry a credential must use Direct.
+type Route string
+
+// The routes. There is no fallback from one to another. Database clients ignore HTTPS_PROXY, so
+// few sites list their databases in NO_PROXY.
+const (
+	Direct   Route = ""
+	HTTPS    Route = "HTTPS_PROXY" // HTTP and gRPC over TLS
+	OtherTLS Route = "ALL_PROXY"   // other protocols over TLS, such as PostgreSQL and syslog
+	Public   Route = "HTTP_PROXY"  // HTTP and gRPC without TLS, if they carry no credential
+)
+
+// IfTLS returns r, or Direct if config is nil, which means that the connection is not encrypted.
+func (r Route) IfTLS(config *tls.Config) Route {
+	if config == nil {
+		return Direct
+	}
+	return r
+}
+
+var (
+	hostName = regexp.MustCompile(`^[\w.-]+$`)
+	// localName matches localhost (RFC 6761, section 6.3), and numeric hosts such as 127.1 and
+	// 0x7f000001. Go does not parse those as IP addresses, but a proxy's resolver may (inet_aton).
+	localName = regexp.MustCompile(`(?i)(^|\.)(localhost|\d+|0x[\da-f]*)\.?$`)
+)
+
+// For returns r if a connection to address (HOST:PORT) uses a proxy, and Direct otherwise.
+// Loopback addresses and the hosts in NO_PROXY use none. NO_PROXY has the syntax of package
+// httpproxy, and is compared with the host as given. A caller that resolves names itself must
+// therefore call For with the name.
+func (r Route) For(address string) Route {
+	host, _, err := net.SplitHostPort(address)
+	if r == Direct || err != nil || getenv(string(r)) == "" {
+		return Direct
+	}
+	if ip, err := netip.ParseAddr(host); err == nil && (ip.Zone() != "" || ip.IsUnspecified()) ||
+		err != nil && (!hostName.MatchString(host) || localName.MatchString(host)) {
+		return Direct
+	}
+	choose := (&httpproxy.Config{HTTPSProxy: "any", NoProxy: getenv("NO_PROXY")}).ProxyFunc()
+	if chosen, _ := choose(&url.URL{Scheme: "https", Host: address}); chosen == nil { // fails only for http
+		return Direct
+	}
+	return r
+}
+
+func getenv(name string) string { return cmp.Or(os.Getenv(strings.ToLower(name)), os.Getenv(name)) }
+
+var proxyPorts = map[string]string{"http": "80", "https": "443", "socks5": "1080", "socks5h": "1080"}
+
+// proxyURL parses the route's variable. The result has a port.
+func (r Route) proxyURL() (*url.URL, error) {
+	text := strings.TrimSpace(getenv(string(r)))
+	if !strings.Contains(text, "://") {
+		text = "http://" + text
+	}
+	// A path, query or fragment is probably the rest of a password, so the error quotes nothing.
+	u, err := url.Parse(strings.TrimSuffix(text, "/"))
+	if err != nil || proxyPorts[u.Scheme] == "" || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" {
+		return nil, &ProxyError{r, "write its URL as http://USER:PASSWORD@HOST:PORT, with the password percent-encoded"}
+	}
+	u.Host = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), proxyPorts[u.Scheme]))
+	return u, nil
+}
+
+// ProxyError means that a forward proxy has not opened a connection. It contains neither the
+// proxy's password nor text that the proxy has sent.
+type ProxyError struct {
+	route Route
+	cause string
+}
+
+// Error names the variable, the cause and the next step.
+func (e *ProxyError) Error() string {
+	return fmt.Sprintf("the proxy in %s failed: %s; to connect directly, add the host to NO_PROXY", e.route, e.cause)
+}
+
+// DialFunc opens a TCP connection to address (HOST:PORT), through the route's proxy if Route.For
+// selects it. A failure of the proxy is a *net.OpError that wraps a *ProxyError.
+type DialFunc func(ctx context.Context, route Route, address string) (net.Conn, error)
+
+// Dial is the DialFunc that allows all addresses.
+func Dial(ctx context.Context, route Route, address string) (net.Conn, error) {
+	if route = route.For(address); route == Direct {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	}
+	conn, err := openTunnel(ctx, route, address)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: tunnelAddr{route, address}, Err: cmp.Or(ctx.Err(), err)}
+	}
+	return &tunnel{conn, tunnelAddr{route, address}}, nil
+}
+
+// Redial opens another connection to the same server by the same route. remote is the RemoteAddr
+// of a connection from Dial.
+func Redial(ctx context.Context, remote net.Addr) (net.Conn, error) {
+	to, _ := remote.(tunnelAddr) // the zero value has the route Direct
+	return Dial(ctx, to.route, remote.String())
+}
+
+// KeepName is a resolver that returns the host itself. It is for drivers that resolve a name before
+// they dial: a proxy must get the name.
+func KeepName(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+
+// guardLookupTimeout is short, because DNS queries for outside names may hang behind a proxy.
+const guardLookupTimeout = 3 * time.Second
+
+// Guarded returns a DialFunc that connects only to IP addresses for which check returns nil. It
+// protects against server-side request forgery (SSRF). The proxy's own address is not checked.
+//
+// A direct connection checks the address that it is about to dial, so DNS rebinding has no effect.
+// A proxy resolves the name itself. In that case all addresses that this host finds for the name
+// are checked. A name without any is passed on, because many networks resolve outside names only at
+// the proxy.
+func Guarded(check func(context.Context, netip.Addr) error) DialFunc {
+	direct := &net.Dialer{ControlContext: func(ctx context.Context, _, address string, _ syscall.RawConn) error {
+		at, err := netip.ParseAddrPort(address)
+		if err != nil {
+			return err
+		}
+		return check(ctx, at.Addr())
+	}}
+	return func(ctx context.Context, route Route, address string) (net.Conn, error) {
+		if route.For(address) == Direct {
+			return direct.DialContext(ctx, "tcp", address)
+		}
+		lookup, cancel := context.WithTimeout(ctx, guardLookupTimeout)
+		defer cancel()
+		host, _, _ := net.SplitHostPort(address) // For has parsed it
+		found, _ := net.DefaultResolver.LookupNetIP(lookup, "ip", host)
+		for _, ip := range found {
+			if err := check(ctx, ip.Unmap()); err != nil {
+				return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: tunnelAddr{route, address}, Err: err}
+			}
+		}
+		return Dial(ctx, route, address)
+	}
+}
+
+// tunnel is a connection through a proxy. Its RemoteAddr is the server's, not the proxy's.
+type tunnel struct {
+	net.Conn
+	to tunnelAddr
+}
+
+func (t *tunnel) RemoteAddr() net.Addr { return t.to }
+
+type tunnelAddr struct {
+	route   Route
+	address string
+}
+
+func (tunnelAddr) Network() string  { return "tcp" }
+func (a tunnelAddr) String() string { return a.address }
+
+// openTunnel asks the route's proxy for a connection to address. net/http's own support for proxies
+// is not used: it would apply the server's CA, name and client certificate to an HTTPS proxy too.
+func openTunnel(ctx context.Context, route Route, address string) (conn net.Conn, err error) {
+	u, err := route.proxyURL()
+	if err != nil {
+		return nil, err
+	}
+	switch u.Scheme {
+	case "http":
+		conn, err = new(net.Dialer).DialContext(ctx, "tcp", u.Host)
+	case "https":
+		conn, err = new(tls.Dialer).DialContext(ctx, "tcp", u.Host)
+	default:
+		var socks proxy.Dialer
+		if socks, err = proxy.FromURL(u, proxy.Direct); err == nil {
+			conn, err = socks.(proxy.ContextDialer).DialContext(ctx, "tcp", address)
+		}
+	}
+	if err == nil && strings.HasPrefix(u.Scheme, "http") {
+		stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+		if err = requestTunnel(conn, u.User, address); !stop() {
+			err = ctx.Err()
+		}
+		if err != nil {
+			_ = conn.Close()
+		}
+	}
+	if err != nil {
+		// Do not wrap err: callers would take the proxy's certificate or reset for the server's.
+		return nil, &ProxyError{route, err.Error()}
+	}
+	return conn, nil
+}
+
+var statusLine = regexp.MustCompile(`^HTTP/1\.\d (\d{3})\s`)
+
+// requestTunnel sends CONNECT (RFC 9110, section 9.3.6) with Basic authentication, and reads the
+// response.
+func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
+	request := fmt.Sprintf("CONNECT %s HTTP/1.1\r\nHost: %[1]s\r\nUser-Agent: hizo\r\n", address)
+	if user != nil {
+		password, _ := user.Password()
+		request += "Proxy-Authorization: Basic " +
+			base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)) + "\r\n"
+	}
+	if _, err := io.WriteString(conn, request+"\r\n"); err != nil {
+		return err
+	}
+	// Read single bytes: in some protocols, such as MySQL's, the server's data follows at once.
+	in, head := &limitedReader{from: conn, left: maxHeader}, []byte{}
+	for !bytes.HasSuffix(head, []byte("\n\r\n")) && !bytes.HasSuffix(head, []byte("\n\n")) {
+		head = append(head, 0)
+		if _, err := io.ReadFull(in, head[len(head)-1:]); err != nil {
+			return fmt.Errorf("no response to CONNECT: %w", err)
+		}
+	}
+	switch status := statusLine.FindSubmatch(head); {
+	case status == nil:
+		return errors.New("its response is not HTTP")
+	case string(status[1]) == "407":
+		return errors.New("status 407: put a valid user and password into its URL")
+	case status[1][0] != '2':
+		return fmt.Errorf("status %s", status[1])
+	}
+	return nil
+}
+
+// routeKey is the context key by which Transport.RoundTrip passes a Route to the dialer.
+type routeKey struct{}
+
+// withRoute returns the context in which the connection for a request is dialed.
+func withRoute(ctx context.Context, r *http.Request) context.Context {
+	if r.URL.Scheme == "https" {
+		return context.WithValue(ctx, routeKey{}, HTTPS)
+	}
+	return context.WithValue(ctx, routeKey{}, Direct)
+}
+
+// publicProxy returns the proxy for a request of a Transport with Config.Public. Such a request
+// does not use CONNECT, which most proxies allow only for port 443.
+func publicProxy(r *http.Request) (*url.URL, error) {
+	address := net.JoinHostPort(r.URL.Hostname(), cmp.Or(r.URL.Port(), "80"))
+	if r.URL.Scheme != "http" || Public.For(address) == Direct {
+		return nil, nil
+	}
+	return Public.proxyURL()
+}
