@@ -101,8 +101,8 @@ var presets = sync.OnceValue(func() map[string]preset {
 			POST /api/{repos/create,validate-yaml,complete_multipart}
 			POST /api/{models,datasets}/*/*/{preupload,commit,branch,tag}/**
 			POST {,/datasets}/*/*/info/lfs/objects/{batch,verify}`),
-			except: regexp.MustCompile(`(?i)^/api(/[^/]+){2,3}/(xet-\w+-token|jwt)(/|$)|` +
-				`^/api(/[^/]+){2}/(settings|secrets|user-access-request|super-squash)(/|$)`)},
+			except: regexp.MustCompile(`(?i)^/api(/[^/]+){2,3}/(xet-\w+-token|jwt)([^\w.-]|$)|` +
+				`^/api(/[^/]+){2}/(settings|secrets|user-access-request|super-squash)([^\w.-]|$)`)},
 
 		// Source: MLflow 3.18.2. The rules for experiments and registered models have one *, because
 		// older servers manage permissions one level below.
