@@ -304,6 +304,13 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 		return nil, errors.New("the broker's environment has a PostgreSQL setting that can't be read: unset PGSERVICE")
 	}
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
+	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
+	if route != outbound.Direct {
+		c.LookupFunc = outbound.KeepName
+	}
+	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
+		return outbound.Dial(ctx, route, address)
+	}
 	c.Database, c.RuntimeParams, c.MaxProtocolMessageBodyLen = params["database"], params, pgMaxLogin
 	c.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		return pgproto3.NewFrontend(&limitedReader{R: r, N: pgMaxLogin}, w)
@@ -351,12 +358,9 @@ func (p *postgres) open(
 	if err != nil {
 		return nil, err
 	}
-	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
-	if route != outbound.Direct {
-		c.LookupFunc = outbound.KeepName
-	}
-	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
-		conn, err := outbound.Dial(ctx, route, address)
+	dial := c.DialFunc
+	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
