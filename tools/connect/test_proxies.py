@@ -139,7 +139,8 @@ def test_backups_and_traces(proxies, env, monkeypatch):
         (cluster.dir / "aws").chmod(0o600)
         s3 = {"endpoint": "http://backup.test:1", "region": "a", "bucket": "hizo", "credentials_file": str(cluster.dir / "aws")}
         traces = {"endpoint": "traces.test:1", "plaintext": True, "sample": 1}
-        cluster.reconfigure("backup:\n", f"backup:\n  s3: {json.dumps(s3)}\n#")  # comments out the directory
+        for config in cluster.dir.glob("hizo-dev/nodes/*/config.yaml"):
+            config.write_text(re.sub(r"backup:\n.*", "backup: " + json.dumps({"s3": s3}), config.read_text()))
         cluster.reconfigure("observe: {}", "observe: " + json.dumps({"traces": traces}))
         with Process(BIN / "hizo", "backup", "create", env=cluster.admin_env):
             until(lambda: proxies["HTTP_PROXY"].saw("backup.test") and proxies["HTTP_PROXY"].saw("traces.test"))
