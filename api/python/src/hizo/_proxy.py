@@ -27,6 +27,7 @@ def is_direct(address: str) -> bool:
     if not _variable("HTTPS_PROXY"):
         return True
     host, port = _split(address)
+    ip: ipaddress.IPv4Address | ipaddress.IPv6Address | None
     try:
         ip = ipaddress.ip_address(host)
     except ValueError:
