@@ -21,6 +21,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Protocol constants from the PostgreSQL manual, "Frontend/Backend Protocol", version 3.0.
@@ -292,6 +293,13 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 		return nil, errors.New("the broker's environment has a PostgreSQL setting that can't be read: unset PGSERVICE")
 	}
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
+	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
+	if route != outbound.Direct {
+		c.LookupFunc = outbound.KeepName
+	}
+	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
+		return outbound.Dial(ctx, route, address)
+	}
 	c.Database, c.RuntimeParams, c.MaxProtocolMessageBodyLen = params["database"], params, pgMaxLogin
 	c.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		return pgproto3.NewFrontend(&limitedReader{R: r, N: pgMaxLogin}, w)
@@ -339,8 +347,9 @@ func (p *postgres) open(
 	if err != nil {
 		return nil, err
 	}
+	dial := c.DialFunc
 	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		conn, err := dial(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
@@ -513,7 +522,9 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 // cancel asks the server to cancel the running query. It opens a new connection with the same TLS
 // settings as the session. The protocol reports neither success nor failure.
 func (s *pgSession) cancel(timeout time.Duration) {
-	conn, err := net.DialTimeout("tcp", s.server.Conn.RemoteAddr().String(), timeout)
+	ctx, stop := context.WithTimeout(context.Background(), timeout)
+	defer stop()
+	conn, err := outbound.Redial(ctx, s.server.Conn.RemoteAddr())
 	if err != nil {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
@@ -33,8 +34,11 @@ func isWebSocket(header http.Header) bool {
 // allowsWebSocket reports whether a job can open a WebSocket at a path where GET is allowed. A
 // WebSocket can also change data, so a rule such as "GET /**" is not enough.
 func (h *httpAPI) allowsWebSocket(path string) bool {
-	broad := false
-	for _, r := range h.rules {
+	rules, broad := slices.Clone(h.rules), false
+	for _, p := range h.presets {
+		rules = append(rules, p.rules...)
+	}
+	for _, r := range rules {
 		if r.allows(http.MethodGet, path) {
 			if broad = strings.HasSuffix(r.path, "**"); !broad {
 				break
