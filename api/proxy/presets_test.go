@@ -25,6 +25,7 @@ func TestPresets(t *testing.T) {
 			"huggingface",
 			"GET /api/models/acme/a/revision/refs%2Fpr%2F1, HEAD /gpt2/resolve/main/jwt, GET /api/models/gpt2",
 			"GET /api/models/gpt2/xet-read-token, GET /api/models/gpt2/XET-write-token/refs, " +
+				"GET /api/models/gpt2/xet-read-token;a, GET /api/models/gpt2/%2578et-read-token, " +
 				"GET /api/models/gpt2/%78et-read-token, GET /api/models/acme/tree/xet-read-token/main, " +
 				"GET /api/spaces/acme/a/jwt, GET /api/spaces/acme/a/secrets, POST /api/spaces/acme/a/commit/main",
 		},
