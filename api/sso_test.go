@@ -31,7 +31,9 @@ func newSSOFixture(t *testing.T) *ssoFixture {
 	return w
 }
 
+// settings returns the provider's settings, and prepares the provider for their check.
 func (w *ssoFixture) settings() *hizov1.PutProviderRequest {
+	w.idp.ReplyDeviceCode(300)
 	return &hizov1.PutProviderRequest{ClientSecret: "client-s3cret", Provider: &hizov1.SSOProvider{
 		Url: w.idp.URL, ClientId: issuertest.ClientID, Ca: w.idp.CA, AllowLocal: true, DeviceCodeForEngineers: true,
 	}}
@@ -151,10 +153,11 @@ func TestSSOSettings(t *testing.T) {
 		t.Error("the client secret is readable, or a rejected caller has caused a fetch")
 	}
 	for text, spoil := range map[string]func(*hizov1.SSOProvider){
-		"final slash":   func(p *hizov1.SSOProvider) { p.Url += "/" },
-		"https://":      func(p *hizov1.SSOProvider) { p.Url = "http://login.example.com" },
-		"--allow-local": func(p *hizov1.SSOProvider) { p.AllowLocal = false },
-		"--ca":          func(p *hizov1.SSOProvider) { p.Ca = nil },
+		"final slash":      func(p *hizov1.SSOProvider) { p.Url += "/" },
+		"device_client_id": func(p *hizov1.SSOProvider) { p.DeviceClientId = "a b" },
+		"https://":         func(p *hizov1.SSOProvider) { p.Url = "http://login.example.com" },
+		"--allow-local":    func(p *hizov1.SSOProvider) { p.AllowLocal = false },
+		"--ca":             func(p *hizov1.SSOProvider) { p.Ca = nil },
 	} {
 		req := w.settings()
 		spoil(req.GetProvider())
@@ -163,6 +166,7 @@ func TestSSOSettings(t *testing.T) {
 	req := w.settings()
 	req.ClientSecret = ""
 	must(w.Engineer.SSO().PutProvider(ctx, req))
+	w.idp.Posts()
 	must(w.begin(""))
 	if _, _, sent := w.idp.Posts()[0].BasicAuth(); sent {
 		t.Error("the old client secret was taken over")
@@ -186,6 +190,7 @@ func TestSSOSettings(t *testing.T) {
 	w.rejected(hizov1.ReasonPermissionDenied, errorOf(byCode.Secrets().Reveal(ctx, reveal)))
 
 	req.Provider.DeviceCode = true
+	w.idp.ReplyDeviceCode(300)
 	must(w.Engineer.SSO().PutProvider(ctx, req))
 	w.rejected("off for SecurityEngineers", errorOf(w.login("c", "")))
 	w.ends(must(w.login("o", w.link(w.Engineer, "olga", true))), func() {

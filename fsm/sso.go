@@ -25,9 +25,13 @@ type SSOProvider struct {
 	Local           bool
 	DeviceCode      bool // the CLI can log in with the device flow (RFC 8628)
 	DeviceEngineers bool // users with the SecurityEngineer role may also use the device flow
-	By              string
-	MAC             []byte
-	Changed         uint64
+	// The client for the device flow, with its secret encrypted like ClientSecret. If DeviceClientID
+	// is empty, ClientID serves both flows.
+	DeviceClientID     string
+	DeviceClientSecret []byte
+	By                 string
+	MAC                []byte
+	Changed            uint64
 }
 
 // SSOAccount binds a user to an account at an identity provider.
@@ -101,7 +105,8 @@ func (SSOProvider) MACDomain() string { return "hizo/mac/sso/1" }
 
 // MACBody implements MACed. It covers all settings.
 func (p SSOProvider) MACBody() []byte {
-	return tuple(nil).text(p.URL).text(p.ClientID).bytes(p.ClientSecret).bytes(p.CA).flag(p.Local).flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.By)
+	return tuple(nil).text(p.URL).text(p.ClientID).bytes(p.ClientSecret).bytes(p.CA).flag(p.Local).
+		flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.DeviceClientID).bytes(p.DeviceClientSecret).text(p.By)
 }
 
 // MACDomain implements MACed.

@@ -81,6 +81,15 @@ e2e-tokens: build token-suite ## Test all PKCS#11 modules that Debian packages (
 	  libtpm2-pkcs11-1 libtpm2-pkcs11-tools tpm2-abrmd libtss2-tcti-tabrmd0 dbus-daemon
 	@tools/tokens/run.sh $(ARGS)
 
+KEYCLOAK := 26.7.3
+$(TOOLS)/keycloak-$(KEYCLOAK):
+	@tools/install-deps.sh --require maven
+	mvn -q -B dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:$(KEYCLOAK):tar.gz -DoutputDirectory=$(TOOLS)
+	tar -C $(TOOLS) -xzf $(TOOLS)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
+
+e2e-sso: $(TOOLS)/keycloak-$(KEYCLOAK) ## Log in through Keycloak, in the browser flow and the device flow
+	HIZO_TEST_KEYCLOAK=$(abspath $<) $(GO) test -vet=off ./api/web -run '^TestKeycloak' -count=1 -v $(ARGS)
+
 ##@ Clients
 
 e2e-vault-clients: build ## Run stock Vault clients against three nodes, and kill the leader; ARGS=hvac

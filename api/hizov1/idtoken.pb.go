@@ -29,7 +29,7 @@ type IDProvider struct {
 	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // workload that may publish the keys, as "workload/NAME"; may be empty
 	Keys          []*IDProvider_Key      `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`           // oldest first
 	Discovery     string                 `protobuf:"bytes,4,opt,name=discovery,proto3" json:"discovery,omitempty"` // discovery document to serve at URL/.well-known/openid-configuration
-	Jwks          string                 `protobuf:"bytes,5,opt,name=jwks,proto3" json:"jwks,omitempty"`           // public keys to serve at URL/jwks.json
+	Jwks          string                 `protobuf:"bytes,5,opt,name=jwks,proto3" json:"jwks,omitempty"`           // public keys to serve at URL/jwks.json and URL/.well-known/jwks.json
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -34,6 +34,8 @@ type SSOProvider struct {
 	By                     string                 `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`                                                                            // output only
 	RedirectUrl            string                 `protobuf:"bytes,7,opt,name=redirect_url,json=redirectUrl,proto3" json:"redirect_url,omitempty"`                                       // output only: the URL to register with the provider; empty if the web UI is disabled
 	DeviceCodeForEngineers bool                   `protobuf:"varint,8,opt,name=device_code_for_engineers,json=deviceCodeForEngineers,proto3" json:"device_code_for_engineers,omitempty"` // also allow device code logins for SecurityEngineers
+	DeviceClientId         string                 `protobuf:"bytes,9,opt,name=device_client_id,json=deviceClientId,proto3" json:"device_client_id,omitempty"`                            // a separate OAuth client for device code logins; implies device_code
+	Warning                string                 `protobuf:"bytes,10,opt,name=warning,proto3" json:"warning,omitempty"`                                                                 // output of PutProvider only: a problem that leaves the settings usable
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -124,13 +126,28 @@ func (x *SSOProvider) GetDeviceCodeForEngineers() bool {
 	return false
 }
 
+func (x *SSOProvider) GetDeviceClientId() string {
+	if x != nil {
+		return x.DeviceClientId
+	}
+	return ""
+}
+
+func (x *SSOProvider) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
 type PutProviderRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Provider *SSOProvider           `protobuf:"bytes,1,opt,name=provider,proto3" json:"provider,omitempty"` // Required.
 	// at most 1 KiB; empty for a public OAuth client; an empty value clears any stored secret
-	ClientSecret  string `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClientSecret       string `protobuf:"bytes,2,opt,name=client_secret,json=clientSecret,proto3" json:"client_secret,omitempty"`
+	DeviceClientSecret string `protobuf:"bytes,3,opt,name=device_client_secret,json=deviceClientSecret,proto3" json:"device_client_secret,omitempty"` // like client_secret, for device_client_id
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PutProviderRequest) Reset() {
@@ -173,6 +190,13 @@ func (x *PutProviderRequest) GetProvider() *SSOProvider {
 func (x *PutProviderRequest) GetClientSecret() string {
 	if x != nil {
 		return x.ClientSecret
+	}
+	return ""
+}
+
+func (x *PutProviderRequest) GetDeviceClientSecret() string {
+	if x != nil {
+		return x.DeviceClientSecret
 	}
 	return ""
 }
@@ -716,12 +740,14 @@ func (x *BeginBrowserResponse) GetTicket() string {
 }
 
 type LoginBrowserRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ticket        string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"` // Required.
-	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`   // Required.
-	Code          string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`     // OAuth authorization code; empty if the provider returned an error
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Ticket           string                 `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"` // Required.
+	State            string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`   // Required.
+	Code             string                 `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`     // OAuth authorization code; empty if the provider returned an error
+	Error            string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`   // the OAuth error code that the provider returned instead of a code
+	ErrorDescription string                 `protobuf:"bytes,5,opt,name=error_description,json=errorDescription,proto3" json:"error_description,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *LoginBrowserRequest) Reset() {
@@ -771,6 +797,20 @@ func (x *LoginBrowserRequest) GetState() string {
 func (x *LoginBrowserRequest) GetCode() string {
 	if x != nil {
 		return x.Code
+	}
+	return ""
+}
+
+func (x *LoginBrowserRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *LoginBrowserRequest) GetErrorDescription() string {
+	if x != nil {
+		return x.ErrorDescription
 	}
 	return ""
 }
@@ -951,7 +991,7 @@ var File_hizov1_sso_proto protoreflect.FileDescriptor
 
 const file_hizov1_sso_proto_rawDesc = "" +
 	"\n" +
-	"\x10hizov1/sso.proto\x12\ahizo.v1\x1a\x11hizov1/hizo.proto\"\xfc\x01\n" +
+	"\x10hizov1/sso.proto\x12\ahizo.v1\x1a\x11hizov1/hizo.proto\"\xc0\x02\n" +
 	"\vSSOProvider\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\tR\bclientId\x12\x0e\n" +
@@ -962,10 +1002,14 @@ const file_hizov1_sso_proto_rawDesc = "" +
 	"deviceCode\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\x12!\n" +
 	"\fredirect_url\x18\a \x01(\tR\vredirectUrl\x129\n" +
-	"\x19device_code_for_engineers\x18\b \x01(\bR\x16deviceCodeForEngineers\"k\n" +
+	"\x19device_code_for_engineers\x18\b \x01(\bR\x16deviceCodeForEngineers\x12(\n" +
+	"\x10device_client_id\x18\t \x01(\tR\x0edeviceClientId\x12\x18\n" +
+	"\awarning\x18\n" +
+	" \x01(\tR\awarning\"\x9d\x01\n" +
 	"\x12PutProviderRequest\x120\n" +
 	"\bprovider\x18\x01 \x01(\v2\x14.hizo.v1.SSOProviderR\bprovider\x12#\n" +
-	"\rclient_secret\x18\x02 \x01(\tR\fclientSecret\"\x14\n" +
+	"\rclient_secret\x18\x02 \x01(\tR\fclientSecret\x120\n" +
+	"\x14device_client_secret\x18\x03 \x01(\tR\x12deviceClientSecret\"\x14\n" +
 	"\x12GetProviderRequest\"\x17\n" +
 	"\x15DeleteProviderRequest\"\x18\n" +
 	"\x16DeleteProviderResponse\"u\n" +
@@ -992,11 +1036,13 @@ const file_hizov1_sso_proto_rawDesc = "" +
 	"\x14BeginBrowserResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
-	"\x06ticket\x18\x03 \x01(\tR\x06ticket\"W\n" +
+	"\x06ticket\x18\x03 \x01(\tR\x06ticket\"\x9a\x01\n" +
 	"\x13LoginBrowserRequest\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\tR\x06ticket\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
-	"\x04code\x18\x03 \x01(\tR\x04code\"\x7f\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12+\n" +
+	"\x11error_description\x18\x05 \x01(\tR\x10errorDescription\"\x7f\n" +
 	"\x13BeginDeviceResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1b\n" +
 	"\tuser_code\x18\x02 \x01(\tR\buserCode\x12\x16\n" +

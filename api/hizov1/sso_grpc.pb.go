@@ -38,7 +38,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SSOServiceClient interface {
-	// PutProvider sets the identity provider, after the leader has fetched its discovery document. It
+	// PutProvider sets the identity provider, after the leader has tried the settings there. It
 	// revokes all single sign-on tokens.
 	PutProvider(ctx context.Context, in *PutProviderRequest, opts ...grpc.CallOption) (*SSOProvider, error)
 	// GetProvider returns the identity provider's settings.
@@ -177,7 +177,7 @@ func (c *sSOServiceClient) LoginDevice(ctx context.Context, in *LoginDeviceReque
 // All implementations must embed UnimplementedSSOServiceServer
 // for forward compatibility.
 type SSOServiceServer interface {
-	// PutProvider sets the identity provider, after the leader has fetched its discovery document. It
+	// PutProvider sets the identity provider, after the leader has tried the settings there. It
 	// revokes all single sign-on tokens.
 	PutProvider(context.Context, *PutProviderRequest) (*SSOProvider, error)
 	// GetProvider returns the identity provider's settings.

@@ -90,8 +90,8 @@ func startSSO(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// finishSSO handles the provider's callback. It reads only the "state" and "code" parameters. An
-// attacker could forge any other parameter, such as an error text or a redirect target.
+// finishSSO handles the provider's callback. Anyone can forge its URL, so no redirect target is
+// read from it, and its error text is shown only if the state belongs to this browser's login.
 func finishSSO(w http.ResponseWriter, r *request) error {
 	state := r.get("state")
 	c, err := r.Cookie(ssoCookie + state)
@@ -100,7 +100,8 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	}
 	setLoginCookie(w, c.Name, "")
 	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{
-		Ticket: c.Value, State: state, Code: r.get("code"),
+		Ticket: c.Value, State: state, Code: r.get("code"), Error: errorParameter(r, "error"),
+		ErrorDescription: errorParameter(r, "error_description"),
 	})
 	if isTransient(err) { // do not offer a retry: the single-use authorization code may already be spent
 		w.Header().Set("Connection", "close")
@@ -111,4 +112,11 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	}
 	r.setSession(login.GetToken())
 	return r.navigateTo("/")
+}
+
+// errorParameter returns the beginning of a query parameter as valid UTF-8, which an RPC requires.
+func errorParameter(r *request, name string) string {
+	const most = 1 << 10 // bytes
+	text := r.get(name)
+	return strings.ToValidUTF8(text[:min(len(text), most)], "")
 }

@@ -200,10 +200,10 @@ func TestSingleSignOn(t *testing.T) {
 	victim.Go(callbacks[0].String())
 	victim.Wait("not begun in this browser")
 
-	t.Log("the provider's error is not shown")
-	p.Go("/sso/callback?error=canary&error_description=%3Cb%3Ecanary&state=" + callbacks[1].Query().Get("state"))
-	if p.Wait("the identity provider has rejected the login"); strings.Contains(p.HTML(), "canary") {
-		t.Error("the page has text of its address")
+	t.Log("the provider's error is shown as text")
+	p.Go("/sso/callback?error=access_denied&error_description=%3Cb%3Ecanary&state=" + callbacks[1].Query().Get("state"))
+	if p.Wait("access_denied: <b>canary"); strings.Contains(p.HTML(), "<b>canary") {
+		t.Error("the page has HTML from its address")
 	}
 
 	t.Log("no target comes from the address, and a reload redeems nothing")

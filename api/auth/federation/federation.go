@@ -131,9 +131,10 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 
 // NewProvider returns a client for the single sign-on provider. The client fetches the provider's
 // public keys in the background until the Federation is closed.
-func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret secret.Bytes) (*issuer.Provider, error) {
+func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret, deviceSecret secret.Bytes) (*issuer.Provider, error) {
 	return issuer.NewProvider(issuer.ProviderConfig{
 		URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local,
+		DeviceClientID: p.DeviceClientID, DeviceClientSecret: deviceSecret,
 	}, f.fetcher)
 }
 

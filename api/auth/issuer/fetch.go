@@ -104,6 +104,7 @@ type remote struct {
 	flight       chan struct{}
 	waiting      int
 	ssoEndpoints endpoints // single sign-on URLs from the last OIDC discovery document
+	namedIssuer  string    // the issuer that the last OIDC discovery document has named; untrusted
 }
 
 func newRemote(c Config, f *Fetcher) (*remote, error) {
@@ -221,6 +222,12 @@ func (r *remote) discovered() (_ endpoints, fresh bool) {
 	return r.ssoEndpoints, r.fetcher.clock().Sub(r.fetched) < freshFor
 }
 
+func (r *remote) discoveredIssuer() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.namedIssuer
+}
+
 func (r *remote) stopWaiting() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -327,7 +334,11 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 			Issuer string `json:"issuer"`
 			Keys   string `json:"jwks_uri"`
 		}
-		if json.Unmarshal(data, &doc) != nil || doc.Issuer != r.conf.URL || checkURL("jwks_uri", doc.Keys) != nil {
+		err = json.Unmarshal(data, &doc)
+		r.mu.Lock()
+		r.namedIssuer = doc.Issuer
+		r.mu.Unlock()
+		if err != nil || doc.Issuer != r.conf.URL || checkURL("jwks_uri", doc.Keys) != nil {
 			return nil, errResponse
 		}
 		from = doc.Keys

@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	maxIDToken    = 64 << 10 // size limit in bytes; large because some providers include all of a user's groups
-	maxIDTokenAge = 5 * time.Minute
-	maxSubject    = 255 // size limit in bytes (OpenID Connect Core 1.0, section 2)
+	maxIDToken    = 64 << 10         // size limit in bytes; large because some providers include all of a user's groups
+	maxIDTokenAge = 10 * time.Minute // Entra ID dates its tokens back by five minutes
+	maxSubject    = 255              // size limit in bytes (OpenID Connect Core 1.0, section 2)
 )
 
 // verify verifies an ID token and returns its subject (OpenID Connect Core 1.0, section 3.1.3.7).
 // The nonce argument is empty in the OAuth device flow.
-func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time) (string, error) {
+func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now time.Time) (string, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {
 		return "", err
@@ -30,9 +30,9 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 	s := &t.registeredClaims
 	party, named := t.claims["azp"]
 	switch {
-	case s.issuer != p.conf.URL:
+	case s.issuer != p.conf.URL && "https://"+s.issuer != p.conf.URL: // Google may omit the scheme
 		return "", reject(OtherIssuer)
-	case !slices.Contains(s.audience, p.conf.ClientID), (named || len(s.audience) > 1) && party != p.conf.ClientID:
+	case !slices.Contains(s.audience, clientID), (named || len(s.audience) > 1) && party != clientID:
 		return "", reject(OtherAudience)
 	case t.claims["nonce"] != nonce:
 		return "", reject(OtherNonce)

@@ -207,7 +207,20 @@ type Assertion struct {
 }
 
 // Rejection is the error for an invalid assertion. Its text never quotes the assertion.
-type Rejection struct{ Why Why }
+type Rejection struct {
+	Why Why
+	// ProviderText is the error that a single sign-on provider has reported, as one short line of
+	// printable characters. It is untrusted: show it to the user, but do not log or audit it.
+	ProviderText string
+}
+
+// Describe returns the reason and the provider's text, for the user.
+func (r *Rejection) Describe() string {
+	if r.ProviderText == "" {
+		return string(r.Why)
+	}
+	return string(r.Why) + `; the provider reports "` + r.ProviderText + `"`
+}
 
 // Why is the reason for a Rejection. It is written to audit records, so it is always one of a fixed
 // set of texts.

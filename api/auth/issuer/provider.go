@@ -1,29 +1,19 @@
 package issuer
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
-	"io"
-	"net/http"
 	"net/url"
-	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/crypto/secret"
-)
-
-// Additional rejection reasons that apply only to single sign-on logins.
-const (
-	Unavailable  Why = "the identity provider does not respond"
-	WrongClient  Why = "the identity provider does not accept the client id or secret for this kind of login"
-	Denied       Why = "the identity provider has rejected the login"
-	NoDeviceCode Why = "the identity provider offers no device code"
-	OtherNonce   Why = "the ID token belongs to another login"
-	Pending      Why = "the user has not decided yet"
-	SlowDown     Why = "the identity provider wants to be asked less often"
 )
 
 // ProviderConfig describes an OpenID provider for single sign-on, and the OAuth client credentials
@@ -32,18 +22,32 @@ type ProviderConfig struct {
 	URL          string // exact value of the iss claim
 	ClientID     string
 	ClientSecret secret.Bytes // empty for a public OAuth client, which has no secret
+	// The client for the device flow. If DeviceClientID is empty, the client above serves both
+	// flows. Google requires a client of another type for each flow.
+	DeviceClientID     string
+	DeviceClientSecret secret.Bytes
 	// PEM CA certificates for TLS to the provider; if empty, the system roots are used
 	CA    []byte
 	Local bool
 }
 
-// Provider is an OpenID Connect client that authenticates users. It stores no tokens and never
-// retries a request. An error from the identity provider is returned as a *Rejection, which omits
-// the provider's error text. Provider is safe for concurrent use.
+// Provider is an OpenID Connect client that authenticates users. It stores no tokens. It repeats a
+// request only in another form, after the provider has rejected the form: with another client
+// authentication method, or with PKCE. An error from the identity provider is returned as a
+// *Rejection. Provider is safe for concurrent use.
 type Provider struct {
-	conf     ProviderConfig
-	verifier *Issuer
-	remote   *remote
+	conf            ProviderConfig
+	verifier        *Issuer
+	remote          *remote
+	browser, device *oauthClient
+	devicePKCE      atomic.Bool // whether the provider has required PKCE in the device flow
+}
+
+// oauthClient holds the credentials for one flow.
+type oauthClient struct {
+	id       string
+	secret   secret.Bytes
+	accepted sync.Map // by endpoint URL, the client authentication method that worked last
 }
 
 // endpoints are the parts of a discovery document that single sign-on needs.
@@ -57,8 +61,15 @@ type endpoints struct {
 // NewProvider validates the configuration and returns a Provider, without using the network. Any
 // error is a *ConfigError.
 func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
-	if c.ClientID == "" || len(c.ClientID) > MaxAudience || !printable(c.ClientID) {
-		return nil, configError("client_id", "is printable text of 1 to %d bytes", MaxAudience)
+	browser := &oauthClient{id: c.ClientID, secret: c.ClientSecret}
+	device := &oauthClient{id: c.ClientID, secret: c.ClientSecret}
+	if c.DeviceClientID != "" || len(c.DeviceClientSecret.Reveal()) > 0 {
+		device.id, device.secret = c.DeviceClientID, c.DeviceClientSecret
+	}
+	for _, client := range [][2]string{{"client_id", browser.id}, {"device_client_id", device.id}} {
+		if field, id := client[0], client[1]; id == "" || len(id) > MaxAudience || !printable(id) {
+			return nil, configError(field, "is printable text of 1 to %d bytes", MaxAudience)
+		}
 	}
 	verifier, err := New(Config{
 		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local,
@@ -67,26 +78,7 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Provider{conf: c, verifier: verifier, remote: verifier.keys.(*remote)}, nil
-}
-
-// CheckDiscovery fetches the provider's discovery document and keys. A *ConfigError says what is
-// missing.
-func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
-	if _, fresh := p.remote.discovered(); !fresh {
-		p.remote.refresh(ctx, fetchTimeout) // a retry would have a new Provider, and so start over
-	}
-	e, err := p.endpoints(ctx)
-	switch why := p.verifier.FetchFailure(); {
-	case why != "":
-		return configError("url",
-			"the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
-	case err != nil:
-		return configError("url", "the provider names no https addresses for the logins of people")
-	case deviceCode && checkURL("", e.Device) != nil:
-		return configError("device_code", "%s: switch it on there, or leave out --device-code", NoDeviceCode)
-	}
-	return nil
+	return &Provider{conf: c, verifier: verifier, remote: verifier.keys.(*remote), browser: browser, device: device}, nil
 }
 
 func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
@@ -109,41 +101,76 @@ type CodeFlow struct {
 	Verifier     string // PKCE code verifier: 43 to 128 characters (RFC 7636, section 4.1)
 }
 
+// NewVerifier returns a random PKCE code verifier (RFC 7636, section 4.1).
+func NewVerifier() string { return rand.Text() + rand.Text() }
+
+// withChallenge adds the PKCE code challenge for a verifier to a request (RFC 7636, section 4.3).
+func withChallenge(request url.Values, verifier string) url.Values {
+	challenge := sha256.Sum256([]byte(verifier))
+	request.Set("code_challenge_method", "S256")
+	request.Set("code_challenge", base64.RawURLEncoding.EncodeToString(challenge[:]))
+	return request
+}
+
 // AuthorizationURL returns the URL at which the user logs in.
 func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, error) {
 	e, err := p.endpoints(ctx)
 	if err != nil {
 		return "", err
 	}
-	challenge := sha256.Sum256([]byte(f.Verifier))
-	query := url.Values{
-		"response_type": {"code"}, "scope": {"openid"}, "client_id": {p.conf.ClientID}, "redirect_uri": {f.RedirectURL},
+	return p.authorizationURL(e, f), nil
+}
+
+// authorizationURL always uses PKCE, because Entra ID supports it without saying so in its
+// discovery document.
+func (p *Provider) authorizationURL(e endpoints, f CodeFlow) string {
+	query := withChallenge(url.Values{
+		"response_type": {"code"}, "scope": {"openid"}, "client_id": {p.browser.id}, "redirect_uri": {f.RedirectURL},
 		"state": {f.State}, "nonce": {f.Nonce},
-		"code_challenge_method": {"S256"}, "code_challenge": {base64.RawURLEncoding.EncodeToString(challenge[:])},
-	}.Encode()
+	}, f.Verifier).Encode()
 	if strings.Contains(e.Authorization, "?") {
-		return e.Authorization + "&" + query, nil
+		return e.Authorization + "&" + query
 	}
-	return e.Authorization + "?" + query, nil
+	return e.Authorization + "?" + query
+}
+
+func (f CodeFlow) grant(code string) url.Values {
+	return url.Values{
+		"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL},
+		"code_verifier": {f.Verifier},
+	}
 }
 
 // Redeem exchanges an authorization code for an ID token, and returns the token's subject, which
 // identifies the user. The now argument is the cluster's current time.
 func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
-	form := url.Values{
-		"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL},
-		"code_verifier": {f.Verifier},
+	token, err := p.requestToken(ctx, p.browser, f.grant(code))
+	if err != nil {
+		return "", err
 	}
-	return p.subject(ctx, form, f.Nonce, now)
+	return p.verify(ctx, token, p.browser.id, f.Nonce, now)
+}
+
+// DeviceFlow holds the secrets of one device flow (RFC 8628).
+type DeviceFlow struct {
+	Code     string // device code, at most 2 KiB
+	Verifier string // PKCE code verifier; empty if the provider does not require PKCE
+}
+
+func (f DeviceFlow) grant() url.Values {
+	grant := url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {f.Code}}
+	if f.Verifier != "" {
+		grant.Set("code_verifier", f.Verifier)
+	}
+	return grant
 }
 
 // DeviceCode is a device authorization response (RFC 8628, section 3.2).
 type DeviceCode struct {
-	Code     string `json:"device_code"` // at most 2 KiB
-	UserCode string `json:"user_code"`   // UserCode and URL contain only printable characters
-	URL      string `json:"verification_uri"`
-	Lifetime int64  `json:"expires_in"` // seconds, at least 1
-	Interval int64  `json:"interval"`   // seconds between two polls, 1 to 60
+	DeviceFlow
+	UserCode, URL string // contain only printable characters
+	Lifetime      int64  // seconds, at least 1
+	Interval      int64  // seconds between two polls, 1 to 60
 }
 
 // BeginDevice starts the OAuth device flow by requesting a device code from the provider.
@@ -155,28 +182,65 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	if checkURL("", e.Device) != nil {
 		return nil, reject(NoDeviceCode)
 	}
-	d := &DeviceCode{Interval: 5}
-	if err := p.post(ctx, e, e.Device, url.Values{"scope": {"openid"}}, d); err != nil {
+	// RFC 8628 has no PKCE, and Google, Entra ID and Okta document none for this flow. Keycloak can
+	// require it, but its discovery document does not tell. So PKCE is added only on demand.
+	if !p.devicePKCE.Load() {
+		if d, err := p.requestDeviceCode(ctx, e, ""); !isMismatch(err) {
+			return d, err
+		}
+	}
+	d, err := p.requestDeviceCode(ctx, e, NewVerifier())
+	if err == nil {
+		p.devicePKCE.Store(true)
+	}
+	return d, err
+}
+
+func (p *Provider) requestDeviceCode(ctx context.Context, e endpoints, verifier string) (*DeviceCode, error) {
+	form := url.Values{"scope": {"openid"}}
+	if verifier != "" {
+		form = withChallenge(form, verifier)
+	}
+	var response struct {
+		Code      string `json:"device_code"`
+		UserCode  string `json:"user_code"`
+		URL       string `json:"verification_uri"`
+		GoogleURL string `json:"verification_url"`
+		// json.Number also accepts numbers in strings, as Entra ID's v1.0 endpoint sends them.
+		Lifetime json.Number `json:"expires_in"`
+		Interval json.Number `json:"interval"`
+	}
+	if err := p.post(ctx, e, p.device, e.Device, form, &response); err != nil {
 		return nil, err
 	}
+	d := &DeviceCode{
+		DeviceFlow: DeviceFlow{Code: response.Code, Verifier: verifier},
+		UserCode:   response.UserCode, URL: cmp.Or(response.URL, response.GoogleURL), Interval: 5,
+	}
+	if interval, err := response.Interval.Int64(); err == nil {
+		d.Interval = min(max(interval, 1), 60)
+	}
+	d.Lifetime, _ = response.Lifetime.Int64() // 0 if it is missing or not an integer
 	if d.Code == "" || len(d.Code) > 2<<10 || d.Lifetime < 1 || checkURL("", d.URL) != nil ||
 		d.UserCode == "" || len(d.UserCode) > 64 || !printable(strings.ReplaceAll(d.UserCode, " ", "")) {
 		return nil, reject(Malformed)
 	}
-	d.Interval = min(max(d.Interval, 1), 60)
 	return d, nil
 }
 
-// PollDevice asks the provider once whether the user has approved the login (RFC 8628, section
-// 3.4). On approval, it returns the sub claim of the user's ID token. If the error's reason is
-// Pending, SlowDown or Unavailable, the caller should poll again later.
-func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
-	return p.subject(ctx, url.Values{
-		"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code},
-	}, "", now)
+// PollDevice asks the provider whether the user has approved the login (RFC 8628, section 3.4). On
+// approval, it returns the sub claim of the user's ID token. If the error's reason is Pending,
+// SlowDown or Unavailable, the caller should poll again later.
+func (p *Provider) PollDevice(ctx context.Context, f DeviceFlow, now time.Time) (string, error) {
+	token, err := p.requestToken(ctx, p.device, f.grant())
+	if err != nil {
+		return "", err
+	}
+	return p.verify(ctx, token, p.device.id, "", now)
 }
 
-func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, now time.Time) (string, error) {
+// requestToken exchanges a grant for an ID token, which it does not verify.
+func (p *Provider) requestToken(ctx context.Context, c *oauthClient, grant url.Values) (string, error) {
 	e, err := p.endpoints(ctx)
 	if err != nil {
 		return "", err
@@ -184,65 +248,11 @@ func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, 
 	var response struct {
 		IDToken string `json:"id_token"`
 	}
-	if err := p.post(ctx, e, e.Token, grant, &response); err != nil {
+	if err := p.post(ctx, e, c, e.Token, grant, &response); err != nil {
 		return "", err
 	}
-	return p.verify(ctx, response.IDToken, nonce, now)
-}
-
-// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It does not follow
-// redirects, because that would send the form a second time.
-func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Values, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, loginWait)
-	defer cancel()
-	password := string(p.conf.ClientSecret.Reveal())
-	inForm := slices.Contains(e.AuthMethods, "client_secret_post") &&
-		!slices.Contains(e.AuthMethods, "client_secret_basic")
-	form.Set("client_id", p.conf.ClientID)
-	if password != "" && inForm {
-		form.Set("client_secret", password)
+	if response.IDToken == "" {
+		return "", reject(NoIDToken)
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, strings.NewReader(form.Encode()))
-	if err != nil {
-		return reject(Malformed)
-	}
-	req.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"application/json"}}
-	if password != "" && !inForm {
-		req.SetBasicAuth(url.QueryEscape(p.conf.ClientID), url.QueryEscape(password))
-	}
-	resp, err := p.remote.transport.RoundTrip(req)
-	if err != nil {
-		return reject(Unavailable)
-	}
-	defer resp.Body.Close()
-	data, err := io.ReadAll(resp.Body)
-	defer clear(data)
-	switch {
-	case err != nil || resp.StatusCode >= http.StatusInternalServerError:
-		return reject(Unavailable)
-	case resp.StatusCode == http.StatusTooManyRequests:
-		return reject(SlowDown)
-	case resp.StatusCode != http.StatusOK:
-		return reject(oauthError(data))
-	case json.Unmarshal(data, out) != nil:
-		return reject(Malformed)
-	}
-	return nil
-}
-
-// oauthError reads an error response (RFC 6749, section 5.2, and RFC 8628, section 3.5).
-func oauthError(data []byte) Why {
-	var response struct{ Error string }
-	_ = json.Unmarshal(data, &response) // a malformed body results in the default reason, Denied
-	switch response.Error {
-	case "authorization_pending":
-		return Pending
-	case "slow_down":
-		return SlowDown
-	case "expired_token":
-		return Expired
-	case "invalid_client", "unauthorized_client":
-		return WrongClient
-	}
-	return Denied
+	return response.IDToken, nil
 }

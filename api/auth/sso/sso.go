@@ -116,7 +116,7 @@ func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 		u = &pollState{next: t.FirstPoll, interval: t.Interval}
 	}
 	switch {
-	case u.next == never, u.inFlight && t.DeviceCode == "":
+	case u.next == never, u.inFlight && t.Device.Code == "":
 		return nil, never
 	case c.Now < u.next:
 		return nil, u.next - c.Now
@@ -137,7 +137,7 @@ func (c *Cluster) BeginBrowser(
 ) (address, state, sealed string, err error) {
 	t := c.newTicket(link)
 	t.Flow = issuer.CodeFlow{
-		RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: rand.Text() + rand.Text(),
+		RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: issuer.NewVerifier(),
 	}
 	if address, err = c.Provider.AuthorizationURL(ctx, t.Flow); err != nil {
 		return "", "", "", err
@@ -146,17 +146,22 @@ func (c *Cluster) BeginBrowser(
 	return address, t.Flow.State, sealed, err
 }
 
+// Callback holds the parameters with which the provider has redirected the browser back (RFC 6749,
+// sections 4.1.2 and 4.1.2.1).
+type Callback struct{ State, Code, Error, ErrorDescription string }
+
 // FinishBrowser redeems the authorization code that the provider sent back. Each ticket allows only
 // one attempt, even if the provider's response is lost.
-func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, code string) (*Person, error) {
+func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed string, back Callback) (*Person, error) {
 	t, err := c.open(browserTicket, sealed)
 	switch {
 	case err != nil:
 		return nil, err
-	case state != t.Flow.State:
+	case back.State != t.Flow.State:
 		return nil, reject(NotBegun)
-	case code == "" || len(code) > maxCode:
-		return nil, reject(issuer.Denied)
+	case back.Error != "" || back.Code == "" || len(back.Code) > maxCode:
+		// Another site cannot make the user see a text of its choice, because it lacks the state.
+		return nil, issuer.OAuthError(back.Error, back.ErrorDescription)
 	}
 	switch u, wait := l.acquirePoll(c, t); {
 	case wait == never:
@@ -164,7 +169,7 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, c
 	case u == nil:
 		return nil, reject(Busy)
 	}
-	subject, err := c.Provider.Redeem(ctx, t.Flow, code, time.UnixMilli(c.Now))
+	subject, err := c.Provider.Redeem(ctx, t.Flow, back.Code, time.UnixMilli(c.Now))
 	if err != nil {
 		return nil, err
 	}
@@ -188,7 +193,7 @@ func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Dev
 		return nil, err
 	}
 	t := c.newTicket(link)
-	t.DeviceCode, t.Interval = d.Code, d.Interval*1000
+	t.Device, t.Interval = d.DeviceFlow, d.Interval*1000
 	t.Expires = c.Now + min(d.Lifetime, int64(Lifetime.Seconds()))*1000
 	t.FirstPoll = t.nextPoll(c.Now, t.Interval)
 	sealed, err := c.seal(deviceTicket, t)
@@ -220,7 +225,7 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	if u == nil {
 		return nil, c.Now + wait, nil
 	}
-	subject, err := c.Provider.PollDevice(ctx, t.DeviceCode, time.UnixMilli(c.Now))
+	subject, err := c.Provider.PollDevice(ctx, t.Device, time.UnixMilli(c.Now))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	u.inFlight, u.next = false, never

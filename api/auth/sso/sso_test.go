@@ -3,6 +3,8 @@ package sso
 import (
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -79,7 +81,7 @@ func (w *fixture) begin(changes claims) (url.Values, string) {
 }
 
 func (w *fixture) finish(q url.Values, sealed string) error {
-	_, err := w.FinishBrowser(w.Context(), w.Cluster, sealed, q.Get("state"), "code")
+	_, err := w.FinishBrowser(w.Context(), w.Cluster, sealed, Callback{State: q.Get("state"), Code: "code"})
 	return err
 }
 
@@ -134,14 +136,14 @@ func TestIDTokens(t *testing.T) {
 		{claims{
 			"groups": slices.Repeat([]string{strings.Repeat("g", 60)}, 300), "identities": []claims{{"sub": 1}},
 		}, ""},
-		{claims{"iat": w.Now/1000 - 290}, ""},
+		{claims{"iat": w.Now/1000 - 590}, ""},
 		{claims{"aud": []string{"wiki", "hizo"}}, issuer.OtherAudience},
 		{claims{"azp": "wiki"}, issuer.OtherAudience},
 		{claims{"aud": "wiki", "azp": "hizo"}, issuer.OtherAudience},
 		{claims{"iss": w.idp.URL + "/"}, issuer.OtherIssuer},
 		{claims{"nonce": "other"}, issuer.OtherNonce},
 		{claims{"nonce": nil}, issuer.OtherNonce},
-		{claims{"iat": w.Now/1000 - 340}, issuer.TooOld},
+		{claims{"iat": w.Now/1000 - 640}, issuer.TooOld},
 		{claims{"iat": nil}, issuer.Malformed},
 		{claims{"exp": w.Now/1000 - 40}, issuer.Expired},
 		{claims{"sub": nil, "SUB": "u1", "email": "u1@example.com"}, issuer.NoSubject},
@@ -241,8 +243,8 @@ func TestDeviceCodePace(t *testing.T) {
 func TestDeviceCodeEnds(t *testing.T) {
 	w := newFixture(t)
 	for response, why := range map[string]issuer.Why{
-		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Denied,
-		"invalid_client": issuer.WrongClient,
+		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Failed,
+		"invalid_client": issuer.WrongClient, "invalid_request": issuer.WrongRequest,
 	} {
 		sealed := w.device(1 << 30)
 		w.idp.Reply(400, fmt.Sprintf(`{"error": %q}`, response))
@@ -251,7 +253,11 @@ func TestDeviceCodeEnds(t *testing.T) {
 			_, _, err := w.PollDevice(t.Context(), w.Cluster, sealed)
 			w.want(err, want)
 		}
-		w.asked(1)
+		if why == issuer.WrongClient || why == issuer.WrongRequest {
+			w.asked(3) // once with each client authentication method
+		} else {
+			w.asked(1)
+		}
 	}
 }
 
@@ -264,6 +270,79 @@ func TestProviderCannotWriteToTheTerminal(t *testing.T) {
 		w.idp.Reply(200, `{"device_code": "d", "expires_in": 60, `+fields+`}`)
 		_, err := w.BeginDevice(t.Context(), w.Cluster, nil)
 		w.want(err, issuer.Malformed)
+	}
+}
+
+// The provider's text is untrusted, and unauthenticated callers see it.
+func TestProviderTextIsSanitized(t *testing.T) {
+	w := newFixture(t)
+	check := func(err error, want string) {
+		t.Helper()
+		if r, ok := errors.AsType[*issuer.Rejection](err); !ok || r.ProviderText != want {
+			t.Errorf("got %#v, want %q", err, want)
+		}
+	}
+	poll := func(status int, body string) error {
+		sealed := w.device(300)
+		w.idp.Reply(status, body)
+		w.Now += 5000
+		_, _, err := w.PollDevice(t.Context(), w.Cluster, sealed)
+		w.asked(1)
+		return err
+	}
+	describe := func(text string) string {
+		body, _ := json.Marshal(claims{"error": "e", "error_description": text})
+		return string(body)
+	}
+	for text, want := range map[string]string{
+		"a\x1b[2J\r\n\u009b\u202e\u2028b": "e: a [2J b",
+		`Zugriff "für" &#27;&lt;dich>`:    "e: Zugriff 'für' <dich>",
+		strings.Repeat("ä", 5000):         "e: " + strings.Repeat("ä", 254) + "…",
+	} {
+		check(poll(400, describe(text)), want)
+		q, sealed := w.begin(nil)
+		back := Callback{State: q.Get("state"), Error: "e", ErrorDescription: text}
+		_, err := w.FinishBrowser(t.Context(), w.Cluster, sealed, back)
+		check(err, want)
+		back.State = "guessed"
+		_, err = w.FinishBrowser(t.Context(), w.Cluster, sealed, back)
+		check(err, "")
+	}
+	basic := base64.StdEncoding.EncodeToString([]byte("hizo:a%2Bb"))
+	check(poll(400, describe("a+b a%2Bb a&#43;b the-device-code "+basic)), "e: *** *** *** *** ***")
+	check(poll(200, describe("an error with status 200")), "e: an error with status 200")
+	check(poll(403, "<html>"), "HTTP status 403")
+}
+
+// Keycloak 26.7.3 can require PKCE in the device flow (keycloak/keycloak#9710). TestKeycloak in
+// package web runs the real server.
+func TestDeviceFlowAddsPKCEOnDemand(t *testing.T) {
+	w := newFixture(t)
+	_, _ = w.begin(nil) // fetches the discovery document
+	var challenge string
+	rejected := 0
+	w.idp.SetHandler(func(out http.ResponseWriter, r *http.Request) {
+		sum := sha256.Sum256([]byte(r.PostFormValue("code_verifier")))
+		switch {
+		case r.PostFormValue("code_challenge_method") == "S256":
+			challenge = r.PostFormValue("code_challenge")
+			fmt.Fprint(out, `{"device_code": "d", "user_code": "u", "verification_uri": "https://a", "expires_in": 60}`)
+		case challenge == base64.RawURLEncoding.EncodeToString(sum[:]):
+			http.Error(out, `{"error": "authorization_pending"}`, http.StatusBadRequest)
+		default:
+			rejected++
+			http.Error(out, `{"error": "invalid_request"}`, http.StatusBadRequest)
+		}
+	})
+	for range 2 {
+		d, err := w.BeginDevice(t.Context(), w.Cluster, nil)
+		w.want(err, "")
+		w.Now += 5000
+		_, _, err = w.PollDevice(t.Context(), w.Cluster, d.Ticket)
+		w.want(err, "")
+		if rejected != 3 {
+			t.Errorf("%d requests were rejected, want those of the first login: one for each method", rejected)
+		}
 	}
 }
 

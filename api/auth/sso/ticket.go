@@ -28,9 +28,9 @@ type ticket struct {
 
 	Flow issuer.CodeFlow `json:",omitzero"`
 
-	DeviceCode string `json:",omitempty"`
-	Interval   int64  `json:",omitempty"` // poll interval in milliseconds
-	FirstPoll  int64  `json:",omitempty"` // cluster time of the first poll, in Unix milliseconds
+	Device    issuer.DeviceFlow `json:",omitzero"`
+	Interval  int64             `json:",omitempty"` // poll interval in milliseconds
+	FirstPoll int64             `json:",omitempty"` // cluster time of the first poll, in Unix milliseconds
 }
 
 func (c *Cluster) newTicket(link []byte) *ticket {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -31,11 +32,14 @@ const (
 	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
 )
 
-// errSSO returns the error for a failed SSO login. The message is built only from fixed strings, so
-// that no untrusted text reaches a browser or terminal.
-func errSSO(why issuer.Why) error {
+// errSSO returns the error for a failed SSO login.
+func errSSO(r *issuer.Rejection) error {
 	next := "begin again, and tell a SecurityEngineer if it fails again"
-	switch why {
+	switch r.Why {
+	case issuer.Denied:
+		next = "begin again and approve the login, or ask the provider's administrator for access"
+	case issuer.WrongClient, issuer.WrongRequest, issuer.NoDeviceCode, issuer.NoIDToken:
+		next = "ask a SecurityEngineer to check the client's settings at the provider, and to run `hizo auth sso put`"
 	case sso.Busy:
 		return apierror.RateLimited(5 * time.Second)
 	case whyUnbound, whyLink:
@@ -45,7 +49,7 @@ func errSSO(why issuer.Why) error {
 	case whyTaken:
 		next = "use another account, or ask a SecurityEngineer for `hizo auth sso unbind`"
 	}
-	return apierror.Newf(hizov1.ReasonUnauthenticated, "single sign-on failed (%s): %s", why, next)
+	return apierror.Newf(hizov1.ReasonUnauthenticated, "single sign-on failed (%s): %s", r.Describe(), next)
 }
 
 // ssoCall holds the state of one RPC in an SSO login flow.
@@ -108,7 +112,11 @@ func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider
 	if err != nil {
 		return nil, err
 	}
-	s.provider, err = s.federation.NewProvider(p, secret.New(plain))
+	device, err := envelope.OpenAudit(v.Keys, deviceSecretBind(p), p.DeviceClientSecret)
+	if err != nil {
+		return nil, err
+	}
+	s.provider, err = s.federation.NewProvider(p, secret.New(plain), secret.New(device))
 	s.version = p.Changed
 	return s.provider, err
 }
@@ -151,7 +159,9 @@ func (s *Service) LoginBrowser(ctx context.Context, req *hizov1.LoginBrowserRequ
 	if err != nil {
 		return nil, err
 	}
-	person, err := s.logins.FinishBrowser(ctx, &c.Cluster, req.GetTicket(), req.GetState(), req.GetCode())
+	person, err := s.logins.FinishBrowser(ctx, &c.Cluster, req.GetTicket(), sso.Callback{
+		State: req.GetState(), Code: req.GetCode(), Error: req.GetError(), ErrorDescription: req.GetErrorDescription(),
+	})
 	if err != nil {
 		return nil, c.fail(ctx, err)
 	}
@@ -205,10 +215,10 @@ func (s *Service) LoginDevice(
 // fail audits err as a failed login if it is an authentication failure. It returns other errors
 // unchanged.
 func (c *ssoCall) fail(ctx context.Context, err error) error {
-	if why, ok := issuer.Reason(err); ok {
+	if r, ok := errors.AsType[*issuer.Rejection](err); ok {
 		_, err = c.gate.Login(ctx, &gate.Login{
-			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(why),
-			DenialError: errSSO(why),
+			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(r.Why),
+			DenialError: errSSO(r),
 			Verify:      func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
 		})
 	}
@@ -230,7 +240,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		var why issuer.Why
 		account, why, err = c.resolveAccount(a, p)
 		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User},
-			string(why), errSSO(why)
+			string(why), errSSO(&issuer.Rejection{Why: why})
 		return why == "" && err == nil, err
 	}
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {

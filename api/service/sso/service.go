@@ -71,25 +71,32 @@ func onSSO(action policy.Action) []gate.Subject {
 
 func clientSecretBind(p fsm.SSOProvider) []byte { return []byte("hizo/sso/secret/v1/" + p.URL) }
 
+func deviceSecretBind(p fsm.SSOProvider) []byte { return []byte("hizo/sso/device-secret/v1/" + p.URL) }
+
 func errNoProvider() error {
 	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo auth sso put`")
 }
 
-// PutProvider configures the SSO provider. It always discards the old client secret. Otherwise a
-// caller could obtain that secret by pointing the provider URL at another server.
+// PutProvider configures the SSO provider. It always discards the old client secrets. Otherwise a
+// caller could obtain them by pointing the provider URL at another server.
 func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderRequest) (*hizov1.SSOProvider, error) {
 	if len(req.GetClientSecret()) > maxClientSecret {
 		return nil, apierror.Invalid("client_secret", "a client secret has at most %d bytes", maxClientSecret)
 	}
+	if len(req.GetDeviceClientSecret()) > maxClientSecret {
+		return nil, apierror.Invalid("device_client_secret", "a client secret has at most %d bytes", maxClientSecret)
+	}
 	in := req.GetProvider()
 	p := fsm.SSOProvider{
 		URL: in.GetUrl(), ClientID: in.GetClientId(), CA: in.GetCa(), Local: in.GetAllowLocal(),
-		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers(),
-		DeviceEngineers: in.GetDeviceCodeForEngineers(),
+		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers() || in.GetDeviceClientId() != "",
+		DeviceEngineers: in.GetDeviceCodeForEngineers(), DeviceClientID: in.GetDeviceClientId(),
 	}
+	var warning string
 	// The check contacts the provider, so run it only after the caller is authorized.
 	try := sync.OnceValue(func() error {
-		provider, err := s.federation.NewProvider(p, secret.Bytes{})
+		provider, err := s.federation.NewProvider(p, secret.New([]byte(req.GetClientSecret())),
+			secret.New([]byte(req.GetDeviceClientSecret())))
 		if err != nil {
 			return err
 		}
@@ -98,11 +105,15 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 			return err
 		}
 		defer slot.Release()
-		return provider.CheckDiscovery(ctx, p.DeviceCode)
+		warning, err = provider.Check(ctx, s.redirectURL, p.DeviceCode)
+		return err
 	})
 	detail := fmt.Sprintf("%s, client %s, device code %t, for SecurityEngineers %t",
 		request.Truncate(p.URL, issuer.MaxURL), request.Truncate(p.ClientID, issuer.MaxAudience), p.DeviceCode,
 		p.DeviceEngineers)
+	if p.DeviceClientID != "" {
+		detail += ", device client " + request.Truncate(p.DeviceClientID, issuer.MaxAudience)
+	}
 	if len(p.CA) > 0 {
 		detail += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(p.CA))
 	}
@@ -117,6 +128,10 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 				[]byte(req.GetClientSecret())); err != nil {
 				return nil, err
 			}
+			if p.DeviceClientSecret, err = envelope.SealAudit(a.Keys, a.Cluster.AuditGeneration, deviceSecretBind(p),
+				[]byte(req.GetDeviceClientSecret())); err != nil {
+				return nil, err
+			}
 			p.MAC, err = a.MAC(p)
 			return new(p), err
 		},
@@ -124,18 +139,20 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 	if err != nil {
 		return nil, err
 	}
-	return s.providerToProto(p), nil
+	out := s.providerToProto(p)
+	out.Warning = warning
+	return out, nil
 }
 
 func (s *Service) providerToProto(p fsm.SSOProvider) *hizov1.SSOProvider {
 	return &hizov1.SSOProvider{
 		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode,
-		DeviceCodeForEngineers: p.DeviceEngineers,
-		By:                     p.By, RedirectUrl: s.redirectURL,
+		DeviceCodeForEngineers: p.DeviceEngineers, DeviceClientId: p.DeviceClientID,
+		By: p.By, RedirectUrl: s.redirectURL,
 	}
 }
 
-// GetProvider returns the provider without its client secret.
+// GetProvider returns the provider without its client secrets.
 func (s *Service) GetProvider(ctx context.Context, _ *hizov1.GetProviderRequest) (*hizov1.SSOProvider, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.IssuerGet)},
 		func(res *gate.Result) (*hizov1.SSOProvider, error) {

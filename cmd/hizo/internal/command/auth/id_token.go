@@ -59,7 +59,7 @@ type idTokenPublishCmd struct {
 	Dir string `arg:"" type:"path" help:"The directory that the web server serves at the URL."`
 }
 
-// Run writes the JWKS and the OIDC discovery document. After both files are written, it tells the
+// Run writes the JWKS and the OIDC discovery document. After all files are written, it tells the
 // cluster that the keys are published.
 func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 	req, written := &hizov1.PublishIDKeysRequest{}, ""
@@ -71,8 +71,12 @@ func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := writePublic(c.Dir, "jwks.json", p.GetJwks()); err != nil {
 			return err
 		}
-		if err := writePublic(filepath.Join(c.Dir, ".well-known"), "openid-configuration",
-			p.GetDiscovery()); err != nil {
+		// Some verifiers, such as SeaweedFS, read no discovery document and expect the keys here.
+		wellKnown := filepath.Join(c.Dir, ".well-known")
+		if err := writePublic(wellKnown, "jwks.json", p.GetJwks()); err != nil {
+			return err
+		}
+		if err := writePublic(wellKnown, "openid-configuration", p.GetDiscovery()); err != nil {
 			return err
 		}
 		req.Written, written = nil, p.GetJwks()

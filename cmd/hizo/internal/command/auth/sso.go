@@ -23,6 +23,8 @@ type ssoPutCmd struct {
 	ClientSecretFile       string `placeholder:"FILE" help:"File with the client secret, or - for standard input. Omit it for a public client."`
 	DeviceCode             bool   `help:"Also allow command-line logins with a device code."`
 	DeviceCodeForEngineers bool   `help:"Also allow device codes for SecurityEngineers. An attacker who tricks one into entering a code gains that role."`
+	DeviceClientID         string `name:"device-client-id" placeholder:"ID" help:"Allow device codes through this separate client."`
+	DeviceClientSecretFile string `placeholder:"FILE" help:"File with that client's secret."`
 	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"CA certificate of the provider's server, in PEM (default: the system's trusted CAs)."`
 	AllowLocal             bool   `help:"Allow a provider at a loopback or link-local address."`
 }
@@ -30,22 +32,30 @@ type ssoPutCmd struct {
 func (c *ssoPutCmd) Run(s *cli.Session, cl *client.Client) (err error) {
 	in := &hizov1.SSOProvider{
 		Url: c.URL, ClientId: c.ClientID, AllowLocal: c.AllowLocal, DeviceCode: c.DeviceCode,
-		DeviceCodeForEngineers: c.DeviceCodeForEngineers,
+		DeviceCodeForEngineers: c.DeviceCodeForEngineers, DeviceClientId: c.DeviceClientID,
 	}
 	if c.CA != "" {
 		if in.Ca, err = cli.ReadFile(c.CA, maxKeySet); err != nil {
 			return fmt.Errorf("CA of the provider: %w", err)
 		}
 	}
-	var clientSecret []byte
+	var clientSecret, deviceSecret []byte
 	if c.ClientSecretFile != "" {
 		if clientSecret, err = s.ReadSecretFile(c.ClientSecretFile, "client secret"); err != nil {
 			return err
 		}
 	}
+	if c.DeviceClientSecretFile != "" {
+		if deviceSecret, err = s.ReadSecretFile(c.DeviceClientSecretFile, "device client secret"); err != nil {
+			return err
+		}
+	}
 	resp, err := cl.SSO().PutProvider(s.Ctx, &hizov1.PutProviderRequest{
-		Provider: in, ClientSecret: string(clientSecret),
+		Provider: in, ClientSecret: string(clientSecret), DeviceClientSecret: string(deviceSecret),
 	})
+	if resp.GetWarning() != "" {
+		s.Note("warning: %s", resp.GetWarning())
+	}
 	return showProvider(s, resp, err)
 }
 
@@ -53,6 +63,7 @@ func showProvider(s *cli.Session, p *hizov1.SSOProvider, err error) error {
 	return s.ShowResult(p, err, cli.Table{Rows: [][]string{
 		{"url", p.GetUrl()},
 		{"client id", p.GetClientId()},
+		{"device client id", cmp.Or(p.GetDeviceClientId(), p.GetClientId())},
 		{"redirect url", cmp.Or(p.GetRedirectUrl(), "none: the web UI is off")},
 		{"device code", cli.YesNo(p.GetDeviceCode())},
 		{"also for SecurityEngineers", cli.YesNo(p.GetDeviceCodeForEngineers())},
