@@ -41,8 +41,9 @@ func StartKeycloak(t testing.TB) *Keycloak {
 	s.launch(t, tpl, "keycloak", func(dir string) []string {
 		return []string{
 			"env", "JAVA_OPTS_APPEND=-XX:TieredStopAtLevel=1", in(home, "bin/kc.sh"), "start-dev", "--db=dev-mem",
-			"--http-enabled=false", "--http-host=" + Host, fmt.Sprint("--https-port=", s.Port),
-			"--https-certificate-file=" + in(dir, "server.crt"), "--https-certificate-key-file=" + in(dir, "server.key"),
+			"--http-host=" + Host, fmt.Sprint("--http-port=", sidePort(t)), fmt.Sprint("--https-port=", s.Port),
+			"--https-certificate-file=" + in(dir, "server.crt"),
+			"--https-certificate-key-file=" + in(dir, "server.key"),
 			"--bootstrap-admin-username=admin", "--bootstrap-admin-password=" + keycloakPassword,
 		}
 	}, func() error {
@@ -134,7 +135,11 @@ func (r *Realm) Visit(t testing.TB, address, userCode, user string, approve bool
 		}
 		to, parseErr := response.Request.URL.Parse(html.UnescapeString(string(action[1])))
 		must(t, parseErr)
-		response, err = browser.PostForm(to.String(), form)
+		request, requestErr := http.NewRequest(http.MethodPost, to.String(), strings.NewReader(form.Encode()))
+		must(t, requestErr)
+		// Without the Accept header, Keycloak takes the user code's form for a client's request.
+		request.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"text/html"}}
+		response, err = browser.Do(request)
 	}
 	t.Fatal("Keycloak keeps showing forms")
 	return ""
