@@ -169,7 +169,7 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	}))
 	hizov1.RegisterKeyServiceServer(r, key.New(key.Config{Gate: g, Limits: limits, Keys: node.Keys()}))
 	hizov1.RegisterLeaseServiceServer(r, leaseservice.New(leaseservice.Config{
-		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases,
+		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases, Probes: probes,
 	}))
 	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{
 		Gate: g, Logger: log, Node: node, Sinks: sinks, Backups: c.Backups, Federation: env.Federation,

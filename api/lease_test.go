@@ -97,10 +97,8 @@ func startLeases(t *testing.T) *leases {
 		},
 	})
 	l.Vault("ml")
-	l.must(l.Engineer.Secrets().Put(t.Context(),
-		&hizov1.PutRequest{Vault: "ml", Path: "pg-admin", Fields: map[string][]byte{
-			"username": []byte(l.pg.User), "password": []byte(l.pg.Password),
-		}}))
+	l.pg.CreateLeaseAdmins(t, "admin", "maker", "boss")
+	l.putAdmin("pg-admin", "maker")
 	l.role()
 	l.train = l.Workload("train",
 		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
@@ -175,7 +173,8 @@ func (l *leases) mustIssue() *issued {
 // users returns the database users that leases have created on the server.
 func (l *leases) users() []string {
 	l.t.Helper()
-	return l.pg.Query(l.t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`)
+	return l.pg.Query(l.t,
+		`SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' AND rolname <> 'hizo_leases' ORDER BY 1`)
 }
 
 func (l *leases) awaitUsers(want ...string) {
@@ -209,6 +208,7 @@ func TestLeases_Slow(t *testing.T) {
 		name string
 		test func(*testing.T, *leases)
 	}{
+		{"dry run", leaseRoleDryRun}, {"burst", leasesOfABurst}, {"replaced administrators", leasesOfReplacedAdmins},
 		{"rights", leaseTakesARight}, {
 			"outlive their admin", leasesOutliveTheirAdmin,
 		}, {"a user that stays", leaseUserWithObjects},
@@ -466,10 +466,7 @@ func leasesEndWithTheirIdentity(t *testing.T, l *leases) {
 func leasesOutliveTheirAdmin(t *testing.T, l *leases) {
 	ctx := t.Context()
 	got := l.mustIssue()
-	l.pg.Exec(t, `CREATE ROLE boss SUPERUSER LOGIN PASSWORD 'next'`)
-	l.must(l.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "pg-admin", Fields: map[string][]byte{
-		"username": []byte("boss"), "password": []byte("next"),
-	}}))
+	l.putAdmin("pg-admin", "boss")
 	next := l.mustIssue()
 	if next.AdminVersion != 2 {
 		t.Errorf("made with version %d", next.AdminVersion)

@@ -37,6 +37,8 @@ type LeaseRole struct {
 	By            string                 `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
 	ChangedUnix   int64                  `protobuf:"varint,10,opt,name=changed_unix,json=changedUnix,proto3" json:"changed_unix,omitempty"`
 	Leases        uint32                 `protobuf:"varint,11,opt,name=leases,proto3" json:"leases,omitempty"` // number of leases issued under the current settings
+	// Set only by PutRole: why the dry run did not pass, for example because the server is down.
+	Warning       string `protobuf:"bytes,12,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +148,13 @@ func (x *LeaseRole) GetLeases() uint32 {
 		return x.Leases
 	}
 	return 0
+}
+
+func (x *LeaseRole) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type PutLeaseRoleRequest struct {
@@ -1327,7 +1336,7 @@ var File_hizov1_lease_proto protoreflect.FileDescriptor
 
 const file_hizov1_lease_proto_rawDesc = "" +
 	"\n" +
-	"\x12hizov1/lease.proto\x12\ahizo.v1\"\xfc\x02\n" +
+	"\x12hizov1/lease.proto\x12\ahizo.v1\"\x96\x03\n" +
 	"\tLeaseRole\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1341,7 +1350,8 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x02by\x18\t \x01(\tR\x02by\x12!\n" +
 	"\fchanged_unix\x18\n" +
 	" \x01(\x03R\vchangedUnix\x12\x16\n" +
-	"\x06leases\x18\v \x01(\rR\x06leases\x1a9\n" +
+	"\x06leases\x18\v \x01(\rR\x06leases\x12\x18\n" +
+	"\awarning\x18\f \x01(\tR\awarning\x1a9\n" +
 	"\vConfigEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc5\x02\n" +

@@ -41,7 +41,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LeaseServiceClient interface {
 	// PutRole creates or changes a lease role, the template from which leases are issued. Existing
-	// leases keep their original settings.
+	// leases keep their original settings. It first creates and drops a user as a dry run, and
+	// rejects the role if the server rejects a statement or the administrator lacks a privilege.
 	PutRole(ctx context.Context, in *PutLeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
 	// ListRoles lists the lease roles of a vault.
 	ListRoles(ctx context.Context, in *ListLeaseRolesRequest, opts ...grpc.CallOption) (*ListLeaseRolesResponse, error)
@@ -204,7 +205,8 @@ func (c *leaseServiceClient) ClearFailed(ctx context.Context, in *FailedLeasesRe
 // for forward compatibility.
 type LeaseServiceServer interface {
 	// PutRole creates or changes a lease role, the template from which leases are issued. Existing
-	// leases keep their original settings.
+	// leases keep their original settings. It first creates and drops a user as a dry run, and
+	// rejects the role if the server rejects a statement or the administrator lacks a privilege.
 	PutRole(context.Context, *PutLeaseRoleRequest) (*LeaseRole, error)
 	// ListRoles lists the lease roles of a vault.
 	ListRoles(context.Context, *ListLeaseRolesRequest) (*ListLeaseRolesResponse, error)

@@ -21,16 +21,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
+	mathrand "math/rand/v2"
 	"net"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/target"
-	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
 )
@@ -90,8 +87,7 @@ func New(cfg Config) *Engine {
 func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	users, ok := e.cfg.Users[kind]
 	if !ok {
-		return nil, fmt.Errorf("%w: %q; supported kinds: %s", ErrKind, kind,
-			strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
+		return nil, fmt.Errorf("%w: %q; %s", ErrKind, kind, target.ListKinds(kind, e.cfg.Users))
 	}
 	return users, nil
 }
@@ -135,38 +131,6 @@ func Username(id [16]byte) string { return "hizo_" + encoding.EncodeToString(id[
 // encoding uses only letters and digits, which need no escaping in SQL, in a shell or in a URL.
 var encoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// Admin holds the administrator's credentials for the database server of a lease role.
-type Admin struct {
-	Value   target.Value
-	Version uint32
-}
-
-// Wipe clears the credentials.
-func (a Admin) Wipe() { envelope.WipeValue(a.Value) }
-
-// ReleaseAdmin decrypts the database administrator's credentials for a request. It first commits an
-// audit record, with the `why` argument as its detail. The error wraps ErrAdmin if the secret
-// cannot be read. The caller must wipe the result.
-func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, why string) (Admin, error) {
-	return admin(ctx, cluster.NewTerm(n, 0, time.Now), role, why)
-}
-
-// admin reads the database administrator's current credentials. They are not cached, so leases keep
-// working when that secret is rotated.
-func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string) (Admin, error) {
-	where := role.AdminVault + "/" + role.AdminPath
-	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.AdminVault, Path: role.AdminPath}}},
-		fsm.Audit{Action: ActionAdmin, Resource: where, Decision: fsm.Allowed, Detail: why})
-	if _, rejected := errors.AsType[*cluster.CodeError](err); rejected {
-		return Admin{}, fmt.Errorf("%w: %s: store its fields username and password with `hizo secret put`",
-			ErrAdmin, where)
-	}
-	if err != nil {
-		return Admin{}, err
-	}
-	return Admin{Value: values[0].Value, Version: values[0].Ref.Version}, nil
-}
-
 // expiryMargin is how long after a lease's expiry the database server itself disables the user. The
 // margin allows for clock skew between that server and the cluster.
 const expiryMargin = time.Minute
@@ -178,7 +142,8 @@ func userOf(role fsm.LeaseRole, l fsm.Lease, admin Admin) target.User {
 	}
 }
 
-// Create creates the user of a lease. The user may exist even if Create returns an error.
+// Create creates the user of a lease. The user may exist even if Create returns an error. If the
+// error wraps target.ErrBusy, the caller should try again with a new lease.
 func (e *Engine) Create(
 	ctx context.Context, role fsm.LeaseRole, l fsm.Lease, password secret.Bytes, admin Admin,
 ) error {
@@ -187,10 +152,31 @@ func (e *Engine) Create(
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error { return users.Create(ctx, user) })
 }
 
-// Renew updates the expiry of the lease's user on the database server.
-func (e *Engine) Renew(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
+// Renew updates the expiry of the lease's user on the database server. It reads the administrator's
+// credentials like ReleaseAdmin.
+func (e *Engine) Renew(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, l fsm.Lease) error {
+	t := cluster.NewTerm(n, 0, time.Now)
+	current, unreadable := admin(ctx, t, role, 0, "to renew a user of "+role.Vault+"/"+role.Name)
+	defer current.Wipe()
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
-		return users.Renew(ctx, userOf(role, l, admin))
+		err := unreadable
+		if err == nil {
+			err = users.Renew(ctx, userOf(role, l, current))
+		}
+		return retryAsOtherAdmins(ctx, t, role, l, current, err, users.Renew)
+	})
+}
+
+// DryRun checks that a user of the role can be created and dropped. See target.DryRunUser for the
+// errors.
+func (e *Engine) DryRun(ctx context.Context, role fsm.LeaseRole, admin Admin) error {
+	var id [16]byte
+	rand.Read(id[:])
+	user := userOf(role, fsm.Lease{Expires: time.Now().UnixMilli()}, admin)
+	user.Name, user.Password = NewUser(id)
+	defer user.Password.Wipe()
+	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
+		return target.DryRunUser(ctx, users, user)
 	})
 }
 
@@ -203,7 +189,8 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 }
 
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
-// server, so a hung server blocks only a few clients.
+// server, so a hung server blocks only a few clients. The wait for a turn and the call itself may
+// each take Config.CreateTimeout. The call is repeated while the server is busy.
 func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.Context, target.Users) error) error {
 	users, err := e.usersOfKind(role.Target)
 	if err != nil {
@@ -224,15 +211,24 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 			delete(e.slots, role.Server)
 		}
 	}()
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.CreateTimeout)
-	defer cancel()
 	select {
 	case s.taken <- struct{}{}:
 		defer func() { <-s.taken }()
+	case <-time.After(e.cfg.CreateTimeout):
+		return target.ErrBusy
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	return do(ctx, users)
+	ctx, cancel := context.WithTimeout(ctx, e.cfg.CreateTimeout)
+	defer cancel()
+	err = do(ctx, users)
+	for errors.Is(err, target.ErrBusy) && cluster.Pause(ctx, mathrand.N(200*time.Millisecond)) {
+		// If the deadline interrupts a repeated call, keep the error that names the cause.
+		if again := do(ctx, users); again == nil || ctx.Err() == nil {
+			err = again
+		}
+	}
+	return err
 }
 
 // SafeMessage returns a description of err that is safe to show and to store. It never includes
@@ -244,7 +240,7 @@ func (e *Engine) SafeMessage(err error) string {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return "the server did not respond in time"
-	case errors.Is(err, ErrAdmin), errors.Is(err, ErrKind), errors.Is(err, errTampered):
+	case errors.Is(err, ErrAdmin), errors.Is(err, ErrKind), errors.Is(err, errTampered), errors.Is(err, target.ErrBusy):
 		return err.Error()
 	}
 	return "the call failed: see the leader's log for details"

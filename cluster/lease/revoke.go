@@ -289,7 +289,7 @@ func (e *Engine) loadGroup(ctx context.Context, t *cluster.Term, l fsm.Lease) *g
 	if g.users, g.err = e.usersOfKind(g.role.Target); g.err != nil {
 		return g
 	}
-	g.admin, g.err = admin(ctx, t, g.role, "to drop users of "+l.Vault+"/"+l.Role)
+	g.admin, g.err = admin(ctx, t, g.role, 0, "to drop users of "+l.Vault+"/"+l.Role)
 	return g
 }
 
@@ -304,7 +304,7 @@ func verifyMAC(t *cluster.Term, record fsm.MACed, mac []byte) error {
 }
 
 func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Lease) error {
-	if g.err != nil {
+	if g.err != nil && (g.users == nil || !errors.Is(g.err, ErrAdmin)) {
 		return g.err
 	}
 	if err := verifyMAC(t, l, l.MAC); err != nil {
@@ -322,7 +322,11 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	}
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.DropTimeout)
 	defer cancel()
+	if g.err != nil { // the administrator's secret was deleted, but the role may have a new one
+		return retryAsOtherAdmins(ctx, t, g.role, l, g.admin, g.err, g.users.Drop)
+	}
 	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))
+	err = retryAsOtherAdmins(ctx, t, g.role, l, g.admin, err, g.users.Drop)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err != nil {

@@ -65,7 +65,8 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 	t, ok := e.cfg.Targets[kind]
 	if !ok {
 		return &target.Error{
-			Kind: kind, Step: "check", Message: "this node knows no such kind of target", Err: target.ErrPermanent,
+			Kind: kind, Step: "check", Err: target.ErrPermanent,
+			Message: "no such kind of target; " + target.ListKinds(kind, e.cfg.Targets),
 		}
 	}
 	return t.Check(options)

@@ -60,18 +60,17 @@ func pgOptions(pg *servertest.Postgres, more map[string]string) (list fsm.Target
 // and with two. The next leader finishes the rotation. Afterward the server accepts the current
 // password and rejects the old one.
 func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
-	pg := servertest.StartPostgres(t)
+	pg := startPrimary(t)
 	for _, mode := range []string{"single", "alternating"} {
 		t.Run(mode, func(t *testing.T) {
 			w := newFixture(t)
 			w.real = true
-			w.putFields("admin", target.Value{
-				"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password)),
-			})
+			w.putFields("admin", loginOf("rotator", "rotator"))
 			for i, at := range points {
 				path, role := fmt.Sprintf("db-%d", i), fmt.Sprintf("app_%s_%d", mode[:1], i)
 				pg.Exec(t, "CREATE ROLE "+role+" LOGIN PASSWORD 'first'",
 					"CREATE ROLE "+role+"b LOGIN PASSWORD 'other'")
+				pg.AllowRotation(t, "rotator", role, role+"b")
 				w.putFields(path, target.Value{
 					"username": secret.Copy([]byte(role)), "password": secret.Copy([]byte("first")),
 				})
@@ -114,7 +113,7 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills leaders")
 	}
-	pg := servertest.StartPostgres(t)
+	pg := startPrimary(t)
 	type death struct{ node string }
 	died := make(chan death, 1)
 	var at atomic.Pointer[string]
@@ -131,15 +130,14 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 		},
 	})
 	w := inCluster(t, c)
-	w.must(w.sealed("admin", 1, target.Value{
-		"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password)),
-	}))
+	w.must(w.sealed("admin", 1, loginOf("rotator", "rotator")))
 	for i, gap := range []struct{ at, how string }{
 		{"called stage", "cut"}, {"recorded stage", "kill"}, {"called apply", "cut"}, {"recorded apply", "kill"},
 		{"recorded verify", "cut"}, {"recorded promote", "kill"}, {"recorded grace", "cut"}, {"called retire", "kill"},
 	} {
 		path, role := fmt.Sprintf("db-%d", i), fmt.Sprintf("app_%d", i)
 		pg.Exec(t, "CREATE ROLE "+role+" LOGIN PASSWORD 'first'")
+		pg.AllowRotation(t, "rotator", role)
 		w.must(w.sealed(path, 1, target.Value{
 			"username": secret.Copy([]byte(role)), "password": secret.Copy([]byte("first")),
 		}))

@@ -15,7 +15,6 @@ import (
 	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
-	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/crypto/shares"
@@ -26,7 +25,7 @@ import (
 // committed. The original cluster then rotates again. The restored cluster finishes the interrupted
 // rotation with its own staged value, and starts no other rotation until a user requests one.
 func TestRestoredInTheMiddle_Slow(t *testing.T) {
-	pg := servertest.StartPostgres(t)
+	pg := startPrimary(t)
 	var stopped atomic.Bool
 	reached := make(chan struct{})
 	old := clustertest.Start(t,
@@ -43,11 +42,10 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 			return []cluster.LeaderTask{e.RunLeaderTask}
 		}})
 	w := inCluster(t, old)
-	w.must(w.sealed("admin", 1, target.Value{
-		"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password)),
-	}))
+	w.must(w.sealed("admin", 1, loginOf("rotator", "rotator")))
 	for _, path := range []string{"middle", "due"} {
 		pg.Exec(t, "CREATE ROLE "+path+" LOGIN PASSWORD 'first'")
+		pg.AllowRotation(t, "rotator", path)
 		w.must(w.sealed(path, 1, target.Value{
 			"username": secret.Copy([]byte(path)), "password": secret.Copy([]byte("first")),
 		}))

@@ -33,13 +33,14 @@ var pgRoles atomic.Int64
 // startPrimary starts a PostgreSQL server with a least-privilege administrator.
 func startPrimary(t *testing.T) *servertest.Postgres {
 	pg := servertest.StartPostgres(t)
-	pg.Exec(t, "CREATE ROLE rotator LOGIN CREATEROLE PASSWORD 'rotator'")
+	pg.CreateRotator(t, "rotator", "rotator")
 	return pg
 }
 
 func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopology {
 	role := fmt.Sprint("train", pgRoles.Add(1))
-	pg.Exec(t, "SET ROLE rotator", "CREATE ROLE "+role+" LOGIN PASSWORD 'first'", "CREATE ROLE "+role+"b LOGIN")
+	pg.Exec(t, "CREATE ROLE "+role+" LOGIN PASSWORD 'first'", "CREATE ROLE "+role+"b LOGIN")
+	pg.AllowRotation(t, "rotator", role, role+"b")
 	l := &pgTopology{role: role, next: role, ports: []int{pg.Port}}
 	l.topology = topology{
 		target: postgres.New(), options: pg.Config(), admin: loginOf("rotator", "rotator"),

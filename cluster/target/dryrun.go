@@ -1,9 +1,11 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 )
 
@@ -12,6 +14,38 @@ type DryRunner interface {
 	// DryRun checks the prerequisites of a rotation: addresses, privileges, limits and host rules.
 	// a.New is nil. An unreachable server is reported as a finding.
 	DryRun(ctx context.Context, a Attempt) Report
+}
+
+// UsersDryRunner is a Users whose server can roll back the creation of a user.
+type UsersDryRunner interface {
+	// DryRun creates and drops the user without committing anything. See DryRunUser for its errors.
+	DryRun(ctx context.Context, u User) error
+}
+
+// DryRunUser checks that a user can be created and dropped. The user must not exist. If the server
+// has no transactions for accounts, the user exists for a moment, so its password must be random.
+// The error wraps ErrPermanent if the options or the administrator's privileges are at fault.
+func DryRunUser(ctx context.Context, users Users, u User) error {
+	if d, ok := users.(UsersDryRunner); ok {
+		return d.DryRun(ctx, u)
+	}
+	// Drop first, so that no user is created that cannot be dropped.
+	if err := users.Drop(ctx, u); err != nil {
+		return err
+	}
+	created := users.Create(ctx, u)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginTimeout)
+	defer cancel()
+	dropped := users.Drop(ctx, u)
+	if dropped != nil {
+		// Try again without the custom statements, which may be what failed.
+		u.Config = maps.Clone(u.Config)
+		delete(u.Config, "revocation")
+		if users.Drop(ctx, u) != nil {
+			return Annotate(cmp.Or(created, dropped), nil, "; drop the test user "+u.Name+" manually")
+		}
+	}
+	return cmp.Or(created, dropped)
 }
 
 // Report is the result of a dry run.

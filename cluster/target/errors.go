@@ -6,8 +6,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/transport/outbound"
@@ -86,4 +89,15 @@ func Pause(ctx context.Context) error {
 	case <-time.After(10 * time.Millisecond):
 		return nil
 	}
+}
+
+// ListKinds returns the text that lists the supported kinds of targets after an unknown kind.
+func ListKinds[T any](unknown string, kinds map[string]T) string {
+	text := "supported kinds: " + strings.Join(slices.Sorted(maps.Keys(kinds)), ", ")
+	compatible := map[string]string{"valkey": "redis", "postgres": "postgresql", "seaweedfs": "s3", "openldap": "ldap"}
+	kind := compatible[strings.ToLower(unknown)]
+	if _, ok := kinds[kind]; ok {
+		text += "; for " + unknown + ", use " + kind
+	}
+	return text
 }

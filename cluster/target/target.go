@@ -111,6 +111,10 @@ var ErrRejected = errors.New("the password is rejected")
 // request still in flight. The attempt then needs no rollback (Fence).
 var ErrUnchanged = errors.New("nothing was changed")
 
+// ErrBusy marks an error that was caused by other clients of a working server, such as a connection
+// limit or a lock. The call should be repeated.
+var ErrBusy = errors.New("the server is busy")
+
 // ErrPartial marks an error from Drop when the user was dropped or disabled on some servers, but
 // not on all. It tells the caller that some servers are reachable, so dropping other users is still
 // worth trying.

@@ -22,6 +22,8 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 	needs(t, "software")
 	pg := servertest.StartPostgres(t)
 	pg.Exec(t, "CREATE ROLE app LOGIN PASSWORD 'first'")
+	pg.CreateRotator(t, "rotator", "admin")
+	pg.AllowRotation(t, "rotator", "app")
 	r := startDev(t, t.TempDir(), "--nodes", "3", "--hsm", "software")
 	c := r.ready()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -33,7 +35,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 		}
 	}
 	must(c.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}))
-	for path, fields := range map[string][2]string{"db": {"app", "first"}, "admin": {pg.User, pg.Password}} {
+	for path, fields := range map[string][2]string{"db": {"app", "first"}, "admin": {"rotator", "admin"}} {
 		must(c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{
 			"username": []byte(fields[0]), "password": []byte(fields[1]),
 		}}))

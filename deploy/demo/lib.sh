@@ -89,10 +89,11 @@ create_database() {
 SET log_statement = 'none';
 CREATE TABLE iris (id serial PRIMARY KEY, sepal_length float8, sepal_width float8, petal_length float8, petal_width float8, class int);
 CREATE ROLE hizo_rotator LOGIN CREATEROLE PASSWORD '$1';
+SET ROLE hizo_rotator; -- since PostgreSQL 16, only the creator of a role can change it
 CREATE ROLE train_a LOGIN PASSWORD '$2';
 CREATE ROLE train_b LOGIN;
+RESET ROLE;
 GRANT SELECT ON iris TO train_a, train_b;
-GRANT train_a, train_b TO hizo_rotator WITH ADMIN OPTION; -- required from PostgreSQL 16 on
 SQL
   tail -n +2 "$here/data/iris.csv" |
     "${psql[@]}" -c "COPY iris (sepal_length, sepal_width, petal_length, petal_width, class) FROM STDIN (FORMAT csv)"

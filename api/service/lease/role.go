@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -27,7 +29,8 @@ const (
 	maxLeaseConfig    = 16 << 10 // total size of a role's options, in bytes
 )
 
-// PutRole creates or updates a lease role.
+// PutRole creates or updates a lease role, unless a dry run shows that its users cannot be created
+// or dropped.
 func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -48,6 +51,8 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	// configuration.
 	checked := sync.OnceValue(func() error { return s.engine.Check(req.GetKind(), req.GetConfig()) })
 	t.Detail = fmt.Sprintf("%s, admin %s", request.Truncate(role.Server, fsm.MaxName), admin)
+	var warning string
+	tested := false
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -62,6 +67,13 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 					return nil, err
 				}
 			}
+			if !tested && !a.IsRetry() {
+				var err error
+				if warning, err = s.dryRun(ctx, role, a.Caller.Name); err != nil {
+					return nil, err
+				}
+				tested = true
+			}
 			next := role
 			next.By = a.Caller.Name
 			rand.Read(next.Revision[:])
@@ -73,7 +85,38 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	if err != nil {
 		return nil, err
 	}
-	return loadRole(res.Store, role.Vault, role.Name)
+	stored, err := loadRole(res.Store, role.Vault, role.Name)
+	if err == nil {
+		stored.Warning = warning
+	}
+	return stored, err
+}
+
+// dryRun creates and drops a user of the role. It returns an error if the role's options or its
+// administrator's privileges are at fault. Any other failure, such as an unreachable server, is
+// returned as a warning, so that a role can be configured before its server.
+func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, caller string) (warning string, err error) {
+	slot, err := s.probes.Acquire(ctx, caller, 1)
+	if err != nil {
+		return "", err
+	}
+	defer slot.Release()
+	admin, err := s.engine.ReleaseAdmin(ctx, s.node, role, fmt.Sprintf("for a dry run of %s/%s at %s by %s",
+		role.Vault, role.Name, request.Truncate(role.Server, fsm.MaxName), caller))
+	if err == nil {
+		defer admin.Wipe()
+		err = s.engine.DryRun(ctx, role, admin)
+	} else if !errors.Is(err, lease.ErrAdmin) {
+		return "", err
+	}
+	switch {
+	case err == nil:
+		return "", nil
+	case target.IsPermanent(err):
+		return "", apierror.Invalid("config", "the role was not stored, because its dry run failed: %s",
+			s.engine.SafeMessage(err))
+	}
+	return s.engine.SafeMessage(err), ctx.Err()
 }
 
 // parseLeaseRole validates a request and converts it to a role.

@@ -25,6 +25,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
@@ -37,6 +38,7 @@ type Config struct {
 	Logger *slog.Logger
 	Leader cluster.Leader
 	Engine *lease.Engine // nil disables leases
+	Probes request.Slots // limits the calls that contact another server on demand
 }
 
 // Service implements hizov1.LeaseServiceServer.
@@ -46,10 +48,9 @@ type Service struct {
 	gate    *gate.Gate
 	limits  *request.Limits
 	log     *slog.Logger
-	engine  *lease.Engine // nil if this node is not configured to issue leases
-	// admin returns a lease role's admin credential. Each call writes an audit record, with the
-	// `why` argument as its detail.
-	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
+	engine  *lease.Engine  // nil if this node is not configured to issue leases
+	node    cluster.Leader // passed to the engine, which uses it to audit the secrets that it reads
+	probes  request.Slots
 }
 
 // New returns the service.
@@ -60,9 +61,8 @@ func New(c Config) *Service {
 		limits:  c.Limits,
 		log:     c.Logger,
 		engine:  c.Engine,
-		admin: func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error) {
-			return c.Engine.ReleaseAdmin(ctx, c.Leader, role, why)
-		},
+		node:    c.Leader,
+		probes:  c.Probes,
 	}
 }
 
@@ -144,7 +144,12 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	}); err != nil {
 		return nil, err
 	}
-	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); err != nil {
+	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); errors.Is(err, target.ErrBusy) {
+		// The client of a job waits for its turn, and asks for a new lease.
+		busy := apierror.RateLimited(time.Millisecond)
+		busy.Message = fmt.Sprintf("%s: the user could not be created yet: %s", t.Name, s.engine.SafeMessage(err))
+		return nil, s.abandon(ctx, m, busy)
+	} else if err != nil {
 		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be created", err))
 	}
 	// Authorize again, because the caller may have lost the permission while the database user was
@@ -224,7 +229,7 @@ func (w *leaseRequest) newLease(
 			millis(m.role.MaxTTL))
 	}
 	var err error
-	if m.admin, err = w.admin(ctx, m.role,
+	if m.admin, err = w.engine.ReleaseAdmin(ctx, w.node, m.role,
 		"to create a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
 		if errors.Is(err, lease.ErrAdmin) {
 			return m, apierror.Newf(hizov1.ReasonTarget, "%s", err.Error())
@@ -408,12 +413,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 		return nil, err // a forged role could redirect the admin credential to another server
 	}
-	admin, err := s.admin(ctx, role, "to renew a user of "+role.Vault+"/"+role.Name)
-	if err == nil {
-		defer admin.Wipe()
-		err = s.engine.Renew(ctx, role, l, admin)
-	}
-	if err != nil {
+	if err := s.engine.Renew(ctx, s.node, role, l); err != nil {
 		return nil, s.targetError(l, "user could not be renewed", err)
 	}
 	return leaseToProto(l), nil

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -15,10 +16,6 @@ import (
 
 	"github.com/hizo/hizo/cluster/target"
 )
-
-// transactionLimits sets server-side timeouts for a transaction. If a Hizo node hangs, PostgreSQL
-// closes the node's session and rolls the transaction back, which releases its locks.
-const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
 // maxMessageBytes limits the size of a message from the server, to bound memory use.
 const maxMessageBytes = 1 << 20
@@ -35,7 +32,9 @@ type session struct {
 	conn     *pgconn.PgConn
 	server   server
 	user     string
-	identity // filled in by the identify method
+	identity // filled in by the prepare method
+	// onNotice, if set, receives the server's warnings, which are untrusted text.
+	onNotice func(*pgconn.Notice)
 	target.Step
 }
 
@@ -61,14 +60,31 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.DialFunc, c.MaxProtocolMessageBodyLen = target.DialDatabase, maxMessageBytes
 	// never send the password itself, and reject a server that skips authentication
 	c.RequireAuth = "scram-sha-256"
-	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // discard notices, which are untrusted text
+	p := &session{server: server, user: l.Username, Step: s}
+	c.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
+		if p.onNotice != nil {
+			p.onNotice(n)
+		}
+	}
 	var exchange exchangeTracker
 	c.BuildFrontend = exchange.begin
-	conn, err := pgconn.ConnectConfig(ctx, c)
-	if err != nil {
+	if p.conn, err = pgconn.ConnectConfig(ctx, c); err != nil {
 		return nil, loginError(ctx, s, server, err, l.Username, exchange.authenticated())
 	}
-	return &session{conn: conn, server: server, user: l.Username, Step: s}, nil
+	return p, nil
+}
+
+// openPrepared is like openSession, for a session that runs statements (see session.prepare).
+func openPrepared(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
+	p, err := openSession(ctx, s, server, l, name)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.prepare(ctx); err != nil {
+		p.close()
+		return nil, err
+	}
+	return p, nil
 }
 
 // exchangeTracker tracks the progress of authentication, which the driver's errors do not reveal.
@@ -137,7 +153,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		return s.Transient(errors.Join(setting, errPooler),
 			"%s is a connection pooler, and does not let %s into database %s (SQLSTATE %s): check its [databases], and its auth_query or auth_file (option auth_file_at); a pooler belongs in option verify_at, not in host", at, role, at.database, code)
 	case code == "53300" && proven:
-		return s.Transient(errAuthenticated,
+		return s.Transient(errors.Join(errAuthenticated, target.ErrBusy),
 			"%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
 	case code == "42501" && proven:
 		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated),
@@ -182,21 +198,20 @@ func (p *session) value(ctx context.Context, query, arg string) (string, bool, e
 	return string(response.Rows[0][0]), true, nil
 }
 
-// withRoleLock runs f in a transaction that holds an advisory lock for the role.
+// lockRole takes an advisory lock for the role until the end of the transaction.
+func (p *session) lockRole(ctx context.Context, role string) error {
+	_, _, err := p.value(ctx, `SELECT pg_advisory_xact_lock(hashtextextended('hizo/' || $1, 0))`, role)
+	return err
+}
+
+// withRoleLock runs f in a transaction that holds the lock for the role.
 func (p *session) withRoleLock(ctx context.Context, role string, f func() error) error {
-	err := p.exec(ctx, `BEGIN; `+transactionLimits)
-	if err == nil {
-		_, _, err = p.value(ctx, `SELECT pg_advisory_xact_lock(hashtextextended('hizo/' || $1, 0))`, role)
-	}
-	if err == nil {
-		err = f()
-	}
-	if err == nil {
-		err = p.exec(ctx, `COMMIT`)
-	} else {
-		_ = p.exec(ctx, `ROLLBACK`) // if ROLLBACK fails, the server rolls back when the session closes
-	}
-	return describeError(ctx, p.Step, p.server.Address, err, role)
+	return describeError(ctx, p.Step, p.server.Address, p.transact(ctx, role, func() error {
+		if err := p.lockRole(ctx, role); err != nil {
+			return err
+		}
+		return f()
+	}), role)
 }
 
 // row returns the first row of a query as text, or nil if there is none. Errors are converted with
@@ -219,13 +234,34 @@ func (p *session) row(ctx context.Context, query string, args ...string) ([]stri
 
 const maxColumns = 8
 
-// terminate terminates all other sessions that match an SQL condition, and waits until they are
-// gone.
-func (p *session) terminate(ctx context.Context, which string, arg string) error {
+// signalSessions is the start of a query that terminates sessions and counts them. An SQL condition
+// completes it.
+const signalSessions = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
+	WHERE pid <> pg_backend_pid() AND `
+
+// terminateAbandoned terminates the other sessions with the given application_name, and waits until
+// they are gone. A former Raft leader left them behind, and they may still hold a lock. It skips
+// the sessions of roles whose privileges the login lacks, because any job can choose that name.
+func (p *session) terminateAbandoned(ctx context.Context, name string) error {
+	return p.awaitNone(ctx, signalSessions+`application_name = $1 AND pg_has_role(session_user, usesysid, 'USAGE')`,
+		name)
+}
+
+// disconnect terminates the sessions of a role, and waits until they are gone. It uses the
+// privileges of the login, and if those are not enough, the privileges of the login's group.
+func (p *session) disconnect(ctx context.Context, role string) error {
+	err := p.awaitNone(ctx, signalSessions+`usename = $1`, role)
+	if !target.IsPermanent(err) || p.group == "" || p.pooler || p.exec(ctx, `SET ROLE `+quoteName(p.group)) != nil {
+		return err
+	}
+	err = p.awaitNone(ctx, signalSessions+`usename = $1`, role)
+	return cmp.Or(describeError(ctx, p.Step, p.server.Address, p.exec(ctx, `SET ROLE NONE`), role), err)
+}
+
+// awaitNone repeats a query until it returns a count of zero.
+func (p *session) awaitNone(ctx context.Context, query, arg string) error {
 	for {
-		left, _, err := p.value(ctx,
-			`SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which,
-			arg)
+		left, _, err := p.value(ctx, query, arg)
 		if err != nil {
 			return describeError(ctx, p.Step, p.server.Address, err, arg)
 		}
@@ -265,11 +301,11 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 		return s.Transient(nil, "%s is read-only (SQLSTATE %s): add the primary to option host", a, code)
 	case "2BP01":
 		return s.Transient(nil,
-			"objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation", role, code)
+			"objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation; only the administrator that granted a privilege can revoke it", role, code)
 	case "55P03", "57014":
 		return s.Transient(nil, "%s takes too long (SQLSTATE %s): another session holds a lock", a, code)
 	case "53300":
-		return s.Transient(nil, "%s has no connection left (SQLSTATE %s): see max_connections", a, code)
+		return s.Transient(target.ErrBusy, "%s has no connection left (SQLSTATE %s): see max_connections", a, code)
 	case "57P01", "57P02", "57P03", "25P03":
 		return s.Transient(nil, "%s ended the session (SQLSTATE %s)", a, code)
 	default:
@@ -278,7 +314,7 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 }
 
 // scramText matches a SCRAM verifier. None of the characters that it allows need quoting in SQL.
-var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$4096:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]+:[A-Za-z0-9+/=]+$`)
+var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$\d{1,8}:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]+:[A-Za-z0-9+/=]+$`)
 
 // passwordClause returns the SQL clause that sets a role's password to the SCRAM verifier v.
 func passwordClause(v string) string {

@@ -46,12 +46,7 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 		return nil, err
 	}
 	v.s = v.found.primaries[0]
-	if err = v.s.rejectPooler(); err == nil {
-		// Pin search_path. Otherwise a role that can create functions could trick the administrator
-		// into running them.
-		_, err = v.s.row(ctx, `SET search_path = pg_catalog, pg_temp`)
-	}
-	if err != nil {
+	if err := v.s.rejectPooler(); err != nil {
 		v.found.close()
 		return nil, err
 	}
@@ -124,21 +119,25 @@ func (v *preflight) checkOnePrimary(context.Context) error {
 // detected only in Apply.
 func (v *preflight) checkPrivileges(ctx context.Context) error {
 	for _, role := range v.roles() {
+		actor, err := v.s.actingRole(ctx, role)
+		if err != nil {
+			return err
+		}
 		row, err := v.s.row(ctx,
 			`SELECT me.rolsuper OR NOT r.rolsuper AND CASE WHEN current_setting('server_version_num')::int < 160000
 				THEN NOT r.rolreplication AND (me.oid = r.oid OR me.rolcreaterole)
 				ELSE me.oid = r.oid OR me.rolcreaterole AND pg_has_role(me.oid, r.oid, 'MEMBER WITH ADMIN OPTION') END,
 			r.rolcanlogin, r.rolvaliduntil < now(), r.rolconnlimit,
 			EXISTS (SELECT FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description ~ ('hizo: attempt=.* by=' || r.oid || '/(?!' || $2 || ')'))
-			FROM pg_roles r, pg_roles me WHERE r.rolname = $1 AND me.rolname = current_user`, role,
-			v.secretTag(v.Attempt.Vault+"/"+v.Attempt.Path))
+			FROM pg_roles r, pg_roles me WHERE r.rolname = $1 AND me.rolname = $3`, role,
+			v.secretTag(v.Attempt.Vault+"/"+v.Attempt.Path), actor)
 		switch {
 		case err != nil:
 			return err
 		case row == nil:
 			return v.Permanent("role %s not found at %s: create it with CREATE ROLE", role, v.s.server)
 		case row[0] != "t" && role == v.s.user:
-			return v.Permanent("%s is not allowed to change its own password, because it has REPLICATION or the setting role: set option admin", role)
+			return v.Permanent("%s is not allowed to change its own password, because it has REPLICATION: set option admin", role)
 		case row[0] != "t":
 			return v.Permanent("permission denied: the administrator cannot change %s: %s", role, requiredPrivileges)
 		case row[4] == "t":

@@ -21,8 +21,11 @@ import (
 func pgAttempt(t *testing.T, db *servertest.Postgres, mode, statements string) (target.Attempt, func(string) string) {
 	n := fmt.Sprint(targettest.NextID())
 	named := strings.NewReplacer("$a", "a"+n, "$b", "b"+n, "$g", "g"+n, "$r", "r"+n).Replace
-	db.Exec(t, named(`CREATE ROLE $r LOGIN CREATEROLE PASSWORD 'admin'; SET ROLE $r; CREATE ROLE $a LOGIN PASSWORD 'first'; CREATE ROLE $b LOGIN;
-		RESET ROLE; CREATE ROLE $g;`+statements))
+	db.CreateRotator(t, named("$r"), "admin")
+	db.Exec(t, named(`CREATE ROLE $a LOGIN PASSWORD 'first'; CREATE ROLE $b LOGIN; CREATE ROLE $g;`+statements))
+	if !strings.Contains(statements, "DROP ROLE") {
+		db.AllowRotation(t, named("$r"), named("$a"), named("$b"))
+	}
 	a := target.Attempt{
 		ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: targettest.With(db.Config(), "admin", "ml/admin",
 			"mode", mode),
@@ -72,10 +75,6 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		{"single", "ALTER ROLE $r NOLOGIN", target.Failed, "$r has NOLOGIN"},
 		{"single", "ALTER ROLE $r NOCREATEROLE", target.Failed, "needs CREATEROLE"},
 		{"single", "ALTER ROLE $r CONNECTION LIMIT 0", target.Failed, "no connection left for $r"},
-		{
-			"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Failed,
-			"default_transaction_read_only",
-		},
 		{"single", "ALTER ROLE $a CONNECTION LIMIT 0", target.Warning, "CONNECTION LIMIT"},
 		{"single", "ALTER ROLE $a REPLICATION; ALTER ROLE $r SUPERUSER", target.Warning, "primary_conninfo"},
 		{"alternating", "DROP ROLE $b", target.Failed, "role $b not found"},
@@ -287,6 +286,14 @@ func TestPostgresHostList_Slow(t *testing.T) {
 		t.Errorf("the user is still where it was made: %v", err)
 	}
 	rejects("both take writes")
+
+	// A former primary is often fenced with a server-wide setting, which Hizo must not override.
+	standby.Stop(t)
+	db.Exec(t, "ALTER SYSTEM SET default_transaction_read_only = on")
+	db.Stop(t)
+	db.Start(t)
+	a.Config["host"] = servertest.Host
+	rejects("the whole server")
 }
 
 func TestPostgresWayBackAfterAChangeOfMode(t *testing.T) {

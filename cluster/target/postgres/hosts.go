@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,16 +47,12 @@ func discover(
 	var seen []string
 	for _, at := range servers {
 		p, err := connect(ctx, at)
-		if err == nil {
-			if err = p.identify(ctx); err != nil || slices.Contains(seen, p.started) {
-				p.close()
-			}
-		}
 		switch {
 		case err != nil:
 			found.errs = append(found.errs, err)
 			continue
 		case slices.Contains(seen, p.started):
+			p.close()
 		case p.readOnly:
 			found.standbys = append(found.standbys, p)
 		default:
@@ -68,25 +63,6 @@ func discover(
 		}
 	}
 	return found
-}
-
-// identity describes the server at the other end of a session.
-type identity struct {
-	pooler, recovering, readOnly bool
-	started                      string // server start time in microseconds, used to tell servers apart
-}
-
-func (p *session) identify(ctx context.Context) error {
-	row, err := p.row(ctx,
-		`SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
-	if row != nil {
-		// Detect a connection pooler: the process ID that it announces at login is fake, and so
-		// differs from pg_backend_pid().
-		p.identity = identity{
-			row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3],
-		}
-	}
-	return err
 }
 
 func (f discovery) close() {
@@ -114,8 +90,8 @@ func (f discovery) failure() error {
 	for _, p := range f.standbys {
 		if !p.recovering {
 			return f.Transient(nil,
-				"%s is read-only for %s: turn default_transaction_read_only off, or add the primary to option host",
-				p.server, p.user)
+				"the whole server %s is read-only (default_transaction_read_only): add the primary to option host",
+				p.server)
 		}
 	}
 	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
@@ -205,7 +181,12 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	defer cancel()
 	// Send a query, because a connection pooler does not log in to PostgreSQL until the first
 	// query.
-	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username)
+	err = s.exec(ctx, `SELECT 1`)
+	// These errors come from the role's own timeouts, or from its isolation level at a standby.
+	if slices.Contains([]string{"57014", "57P05", "25P04", "0A000"}, sqlState(err)) {
+		return nil
+	}
+	return describeError(ctx, c.Step, at.Address, err, l.Username)
 }
 
 // verifyEverywhere checks a password at all servers. It returns ErrRejected only if the primary

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/hizo/hizo/cluster/target"
@@ -20,21 +21,23 @@ import (
 // node from reading the salt. So when Hizo is logged in as an administrator, the transaction that
 // sets the password also adds this line to the role's SQL comment:
 //
-//	hizo: attempt=ID mark=a|u|r back=SALT by=OID/HASH
+//	hizo: attempt=ID mark=a|u|r iterations=N back=N:SALT by=OID/HASH
 //
-// ID and SALT are hexadecimal. OID is the administrator role's object ID, and HASH identifies the
-// secret that holds the administrator's credentials (see secretTag). Every role can read comments.
-// That is safe, because the line reveals no more than the server shows to anyone who starts a
-// login.
+// ID and SALT are hexadecimal, and each N is an iteration count. OID is the administrator role's
+// object ID, and HASH identifies the secret that holds the administrator's credentials (see
+// secretTag). Every role can read comments. That is safe, because the line reveals no more than the
+// server shows to anyone who starts a login.
 type roleNote struct {
-	id   [saltIDLen]byte
-	mark mark
+	id         [saltIDLen]byte
+	mark       mark
+	iterations int // iteration count of the password that the attempt set
 	// restoreSalt is the salt of the old password. A rollback reuses the salt to recreate the
 	// original SCRAM verifier, so that a connection pooler's copy of the verifier keeps working.
-	restoreSalt []byte
+	restoreSalt scramSalt
 }
 
-var noteLine = regexp.MustCompile(`(?m)\n?^hizo: attempt=([0-9a-f]{24}) mark=([aur]) back=((?:[0-9a-f]{2})*) by=\S*`)
+var noteLine = regexp.MustCompile(
+	`(?m)\n?^hizo: attempt=([0-9a-f]{24}) mark=([aur]) iterations=(\d{1,8}) back=(\d{1,8}):((?:[0-9a-f]{2})*) by=\S*`)
 
 // compareAttempt compares the note's rotation attempt with the given attempt. The result is
 // negative if the note is older or empty, 0 if the attempts are the same, and positive if the note
@@ -56,8 +59,8 @@ func (c *call) secretTag(name string) string {
 // roleState is the state of a role before a change.
 type roleState struct {
 	roleNote
-	salt     []byte // salt of the current password; nil if unknown
-	comment  string // the role's SQL comment, without the line that Hizo writes (see roleNote)
+	salt     scramSalt // salt of the current password; empty if unknown
+	comment  string    // the role's SQL comment, without the line that Hizo writes (see roleNote)
 	adminOID string
 }
 
@@ -72,8 +75,10 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	}
 	r.comment, r.adminOID = noteLine.ReplaceAllString(row[0], ""), row[2]
 	if m := noteLine.FindStringSubmatch(row[0]); m != nil {
-		_, _ = hex.Decode(r.id[:], []byte(m[1])) // the regexp guarantees valid hex in both fields
-		r.restoreSalt, _ = hex.DecodeString(m[3])
+		_, _ = hex.Decode(r.id[:], []byte(m[1])) // the regexp guarantees that all fields are valid
+		r.iterations, _ = strconv.Atoi(m[3])
+		r.restoreSalt.iterations, _ = strconv.Atoi(m[4])
+		r.restoreSalt.bytes, _ = hex.DecodeString(m[5])
 		r.mark = mark(m[2][0])
 	}
 	if row[1] == "t" || p.pooler {
@@ -85,12 +90,12 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	} else if err != nil {
 		return r, err
 	}
-	switch id, m := readSalt(r.salt); {
+	switch id, m := readSalt(r.salt.bytes); {
 	case id == r.id && m == r.mark:
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
 		// The note encoded in the salt is newer than the note in the SQL comment. Either the role
 		// set its own password, or the comment was replaced.
-		r.roleNote = roleNote{id: id, mark: m}
+		r.roleNote = roleNote{id: id, mark: m, iterations: r.salt.iterations}
 	case r.mark == markApplied:
 		r.roleNote = roleNote{} // the comment is stale: the password that Hizo set was later changed manually
 	}
@@ -104,15 +109,15 @@ var errNoRole = errors.New("role not found")
 type setting struct {
 	mark        mark
 	password    secret.Bytes // new password; if empty, only the roleNote changes
-	restoreSalt []byte       // see roleNote.restoreSalt
+	restoreSalt scramSalt    // see roleNote.restoreSalt
 }
 
 // salt returns the salt of the password that an attempt sets.
-func (s setting) salt(attempt [16]byte) []byte {
-	if s.mark == markUndone && len(s.restoreSalt) > 0 {
+func (s setting) salt(attempt [16]byte, iterations int) scramSalt {
+	if s.mark == markUndone && len(s.restoreSalt.bytes) > 0 {
 		return s.restoreSalt
 	}
-	return markedSalt(attempt, s.mark)
+	return scramSalt{markedSalt(attempt, s.mark), iterations}
 }
 
 // change sets a role's password and roleNote in one transaction, and returns the resulting note.
@@ -137,20 +142,22 @@ func (c *call) change(
 		if s.user == role {
 			// A role is not allowed to set its own SQL comment, so there is nowhere to store the
 			// old salt.
-			next.restoreSalt = nil
+			next.restoreSalt = scramSalt{}
 		}
-		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, next.restoreSalt}
+		salt := next.salt(c.Attempt.ID, max(s.iterations(), found.salt.iterations))
+		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, salt.iterations, next.restoreSalt}
 		var statements string
 		if next.password.Len() > 0 {
-			v, err := verifier(next.password, next.salt(c.Attempt.ID))
+			v, err := verifier(next.password, salt)
 			if err != nil {
 				return err
 			}
 			statements = `ALTER ROLE ` + quoteName(role) + ` ` + passwordClause(v) + `;`
 		}
 		if s.user != role {
-			line := fmt.Sprintf("hizo: attempt=%x mark=%c back=%x by=%s/%s", note.id, note.mark, note.restoreSalt,
-				found.adminOID, c.secretTag(c.Attempt.Config[target.OptionAdmin]))
+			line := fmt.Sprintf("hizo: attempt=%x mark=%c iterations=%d back=%d:%x by=%s/%s", note.id, note.mark,
+				note.iterations, note.restoreSalt.iterations, note.restoreSalt.bytes, found.adminOID,
+				c.secretTag(c.Attempt.Config[target.OptionAdmin]))
 			statements += `COMMENT ON ROLE ` + quoteName(role) + ` IS ` +
 				quoteText(strings.TrimPrefix(found.comment+"\n"+line, "\n"))
 		}

@@ -48,9 +48,10 @@ type companionRequest struct {
 }
 
 // publish sends a role's SCRAM verifier to all PgBouncer sidecars, even if some of them fail.
-func (c *call) publish(ctx context.Context, role string, s setting) (failed error) {
+// The note is the one that the change of the password returned.
+func (c *call) publish(ctx context.Context, role string, s setting, note roleNote) (failed error) {
 	for _, at := range c.companions {
-		v, err := verifier(s.password, s.salt(c.Attempt.ID))
+		v, err := verifier(s.password, s.salt(c.Attempt.ID, note.iterations))
 		if err == nil {
 			err = c.sendToCompanion(ctx, at, companionRequest{role, v, fmt.Sprintf("%x%c", c.Attempt.ID, s.mark)})
 		}

@@ -125,7 +125,8 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	if err := s.rejectPooler(); err != nil {
 		return err
 	}
-	switch note, err := c.set(ctx, s); {
+	note, err := c.set(ctx, s)
+	switch {
 	case err != nil:
 		return err
 	case note.compareAttempt(a.ID) > 0:
@@ -133,7 +134,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	case note.mark != markApplied:
 		return c.Permanent("this attempt has been abandoned")
 	}
-	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password})
+	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password}, note)
 	if c.Accounts == nil {
 		// PgBouncer may still have the old password, which no longer works in single-role mode.
 		// Make any error permanent, so that the rollback starts at once.
@@ -176,6 +177,15 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	defer s.close()
+	old, err := c.openRetiringAdmin(ctx, s)
+	if err != nil {
+		return err
+	} else if old != nil {
+		defer old.close()
+	}
+	if err := old.handOverLeases(ctx, c.New.Username); err != nil {
+		return err
+	}
 	end := setting{mark: markRetired, password: target.NewPassword(target.PasswordLength)}
 	note, err := c.change(ctx, s, c.Old.Username, func(r roleState) (setting, error) {
 		if r.compareAttempt(a.ID) >= 0 {
@@ -187,7 +197,11 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	if err != nil || note.compareAttempt(a.ID) > 0 {
 		return err
 	}
-	if err := c.publish(ctx, c.Old.Username, end); err != nil {
+	// A call that logged in just before the change may have created another user.
+	if err := old.handOverLeases(ctx, c.New.Username); err != nil {
+		return err
+	}
+	if err := c.publish(ctx, c.Old.Username, end, note); err != nil {
 		return err
 	}
 	if err := c.awaitRejection(ctx, c.Old); err != nil || !c.disconnect {
@@ -196,7 +210,7 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	found := c.find(ctx, c.servers(), true, c.SessionName())
 	defer found.close()
 	for _, s := range append(found.standbys, s) {
-		if err := s.terminate(ctx, `usename = $1`, c.Old.Username); err != nil {
+		if err := s.disconnect(ctx, c.Old.Username); err != nil {
 			return err
 		}
 	}
@@ -225,7 +239,7 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 func (c *call) undo(ctx context.Context, s *session) error {
-	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil || !c.New.IsSet() {
+	if err := s.terminateAbandoned(ctx, c.SessionName()); err != nil || !c.New.IsSet() {
 		return err
 	}
 	undo := setting{mark: markUndone, password: c.Old.Password}
@@ -242,7 +256,7 @@ func (c *call) undo(ctx context.Context, s *session) error {
 			return setting{}, nil
 		case age == 0:
 			return setting{markUndone, c.Old.Password, r.restoreSalt}, nil
-		case r.salt != nil && target.IsRejected(c.verifyLogin(ctx, s.server, c.Old)):
+		case r.salt.bytes != nil && target.IsRejected(c.verifyLogin(ctx, s.server, c.Old)):
 			return setting{mark: markUndone}, nil // the password was changed manually, so keep it
 		}
 		return setting{markUndone, c.Old.Password, r.salt}, nil
@@ -256,7 +270,7 @@ func (c *call) undo(ctx context.Context, s *session) error {
 		return nil // the old password is no longer valid, so do not send it to PgBouncer
 	}
 	undo.restoreSalt = note.restoreSalt
-	return c.publish(ctx, c.New.Username, undo)
+	return c.publish(ctx, c.New.Username, undo, note)
 }
 
 // logins returns the credentials with which Hizo can log in to change the password, in the order in
@@ -286,7 +300,7 @@ func (c *call) find(ctx context.Context, servers []server, all bool, name string
 	return discover(ctx, c.Step, servers, all, func(ctx context.Context, at server) (s *session, err error) {
 		logins, err := c.logins()
 		for _, l := range logins {
-			if s, err = openSession(ctx, c.Step, at, l, name); !target.IsRejected(err) {
+			if s, err = openPrepared(ctx, c.Step, at, l, name); !target.IsRejected(err) {
 				break
 			}
 		}
@@ -305,7 +319,7 @@ func (c *call) openExclusive(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
+	if err := s.terminateAbandoned(ctx, c.SessionName()); err != nil {
 		s.close()
 		return nil, err
 	}

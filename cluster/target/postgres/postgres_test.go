@@ -19,8 +19,7 @@ var quietly = []string{`SET log_statement = 'none'`, `SET log_min_duration_state
 func TestPostgres_Slow(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
-	// Give the administrator only the privileges that rotation requires.
-	db.Exec(t, append(quietly, `CREATE ROLE rotator LOGIN CREATEROLE PASSWORD 'rotator-password'`)...)
+	db.CreateRotator(t, "rotator", "rotator-password")
 	admin := targettest.Login("rotator", "rotator-password")
 	subject := func(config map[string]string, username string, admin target.Value) targettest.Subject {
 		return targettest.Subject{
@@ -35,6 +34,7 @@ func TestPostgres_Slow(t *testing.T) {
 	}
 	role := func(t *testing.T, name, password string) {
 		db.Exec(t, append(quietly, fmt.Sprintf(`CREATE ROLE %s LOGIN PASSWORD '%s'`, pgQuote(name), password))...)
+		db.AllowRotation(t, "rotator", pgQuote(name))
 	}
 	t.Run("single", func(t *testing.T) {
 		targettest.Target(t, func(t *testing.T) targettest.Subject {

@@ -10,8 +10,10 @@ import (
 	"crypto/tls"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -34,9 +36,22 @@ import (
 //   - one byte for the attempt's state (see the `mark` type)
 //   - a checksum: the first 3 bytes of the SHA-256 of a fixed label and the preceding 13 bytes
 
-// scramIterations is the PBKDF2 iteration count, and equals PostgreSQL's default. It is enough
-// because generated passwords have 190 bits of entropy.
-const scramIterations = 4096
+// Limits of the PBKDF2 iteration count. The minimum is PostgreSQL's default, and the maximum is the
+// most with which the driver logs in.
+const minIterations, maxIterations = 4096, 10_000_000
+
+// scramSalt holds the public parameters of a verifier.
+type scramSalt struct {
+	bytes      []byte
+	iterations int
+}
+
+// iterations returns the iteration count for new passwords: the setting scram_iterations, which
+// servers report since PostgreSQL 16, within the limits.
+func (p *session) iterations() int {
+	n, _ := strconv.Atoi(p.conn.ParameterStatus("scram_iterations"))
+	return min(max(n, minIterations), maxIterations)
+}
 
 // mark records what a rotation attempt last did to a role's password. The mark is encoded in the
 // password's salt.
@@ -73,20 +88,22 @@ func readSalt(salt []byte) (id [saltIDLen]byte, m mark) {
 
 // verifier returns the SCRAM verifier that PostgreSQL stores for a password
 // (pg_authid.rolpassword).
-func verifier(password secret.Bytes, salt []byte) (string, error) {
+func verifier(password secret.Bytes, salt scramSalt) (string, error) {
+	iterations := min(max(salt.iterations, 1), maxIterations)
 	text := string(password.Reveal())
 	// If SASLprep (RFC 4013) rejects a password, PostgreSQL and pgx use it unmodified.
 	if prepared, err := precis.OpaqueString.String(text); err == nil {
 		text = prepared
 	}
-	salted, err := pbkdf2.Key(sha256.New, text, salt, scramIterations, sha256.Size)
+	salted, err := pbkdf2.Key(sha256.New, text, salt.bytes, iterations, sha256.Size)
 	if err != nil {
 		return "", err
 	}
 	client := mac(salted, "Client Key")
 	stored := sha256.Sum256(client)
 	encode := base64.StdEncoding.EncodeToString
-	return "SCRAM-SHA-256$4096:" + encode(salt) + "$" + encode(stored[:]) + ":" + encode(mac(salted, "Server Key")), nil
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt.bytes), encode(stored[:]),
+		encode(mac(salted, "Server Key"))), nil
 }
 
 func mac(key []byte, text string) []byte {
@@ -101,12 +118,12 @@ var (
 )
 
 // salt opens a new connection and returns the salt of a role's password (see saltOf).
-func (s server) salt(ctx context.Context, role string) ([]byte, error) {
+func (s server) salt(ctx context.Context, role string) (salt scramSalt, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address.String())
 	if err != nil {
-		return nil, err
+		return salt, err
 	}
 	defer func() { _ = conn.Close() }()
 	return saltOf(ctx, conn, s.TLS, role, s.database)
@@ -115,23 +132,23 @@ func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 // saltOf returns the salt of a role's password. It starts a login, and stops once the server has
 // sent the salt. For a role without a password, the server returns a fake salt. A role with an MD5
 // password has no salt. If the server rejects the login, the error is a *pgconn.PgError.
-func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
+func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) (salt scramSalt, err error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // closing conn unblocks the reads and writes below
 	defer stop()
 	if config != nil {
 		if _, err := conn.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err != nil { // SSLRequest message
-			return nil, err
+			return salt, err
 		}
 		var response [1]byte
 		if _, err := io.ReadFull(conn, response[:]); err != nil {
-			return nil, err
+			return salt, err
 		}
 		if response[0] != 'S' {
-			return nil, errNoTLS
+			return salt, errNoTLS
 		}
 		secured := tls.Client(conn, config)
 		if err := secured.HandshakeContext(ctx); err != nil {
-			return nil, err
+			return salt, err
 		}
 		conn = secured
 	}
@@ -143,34 +160,40 @@ func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, databa
 		Parameters:      map[string]string{"user": role, "database": database},
 	})
 	if err := front.Flush(); err != nil {
-		return nil, err
+		return salt, err
 	}
 	if m, err := front.Receive(); err != nil {
-		return nil, err
+		return salt, err
 	} else if rejection, ok := m.(*pgproto3.ErrorResponse); ok {
-		return nil, pgconn.ErrorResponseToPgError(rejection)
+		return salt, pgconn.ErrorResponseToPgError(rejection)
 	} else if _, ok := m.(*pgproto3.AuthenticationMD5Password); ok {
-		return nil, nil
+		return salt, nil
 	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok ||
 		!strings.Contains(strings.Join(sasl.AuthMechanisms, " "), "SCRAM-SHA-256") {
-		return nil, errNotScram
+		return salt, errNotScram
 	}
 	front.Send(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=" + nonce)})
 	if err := front.Flush(); err != nil {
-		return nil, err
+		return salt, err
 	}
 	m, err := front.Receive()
 	if err != nil {
-		return nil, err
+		return salt, err
 	}
 	first, ok := m.(*pgproto3.AuthenticationSASLContinue)
 	if !ok {
-		return nil, errNotScram
+		return salt, errNotScram
 	}
-	for _, attribute := range strings.Split(string(first.Data), ",") {
-		if salt, ok := strings.CutPrefix(attribute, "s="); ok {
-			return base64.StdEncoding.DecodeString(salt)
+	for attribute := range strings.SplitSeq(string(first.Data), ",") {
+		if text, ok := strings.CutPrefix(attribute, "s="); ok {
+			salt.bytes, err = base64.StdEncoding.DecodeString(text)
+		} else if text, ok := strings.CutPrefix(attribute, "i="); ok {
+			n, _ := strconv.Atoi(text)
+			salt.iterations = min(n, maxIterations)
 		}
 	}
-	return nil, errNotScram
+	if err != nil || salt.bytes == nil || salt.iterations < 1 {
+		return scramSalt{}, errNotScram
+	}
+	return salt, nil
 }

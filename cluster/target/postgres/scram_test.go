@@ -13,7 +13,7 @@ func TestVerifier(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := verifier(secret.Copy([]byte("pencil")), salt)
+	got, err := verifier(secret.Copy([]byte("pencil")), scramSalt{salt, 4096})
 	if err != nil ||
 		got != "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=" {
 		t.Error(got, err)

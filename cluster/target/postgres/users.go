@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"slices"
 
 	"github.com/hizo/hizo/cluster/target"
 )
@@ -64,9 +63,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err != nil {
 		return nil, nil, err
 	}
-	// Terminate other sessions that have the same session name. Such sessions were left behind by a
-	// former Raft leader, and may still hold the lock on the role.
-	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
+	if err := s.terminateAbandoned(ctx, c.SessionName()); err != nil {
 		s.close()
 		return nil, nil, err
 	}
@@ -74,7 +71,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 }
 
 func (c *userCall) connect(ctx context.Context, at server) (*session, error) {
-	return openSession(ctx, c.Step, at, c.Admin, c.SessionName())
+	return openPrepared(ctx, c.Step, at, c.Admin, c.SessionName())
 }
 
 func (users) Create(ctx context.Context, u target.User) error {
@@ -83,28 +80,36 @@ func (users) Create(ctx context.Context, u target.User) error {
 		return err
 	}
 	defer s.close()
-	salt := make([]byte, 16)
-	rand.Read(salt)
-	v, err := verifier(u.Password, salt)
+	if c.creation == "" {
+		return s.withRoleLock(ctx, u.Name, func() error { return c.create(ctx, s) })
+	}
+	return c.changePrivileges(ctx, s, func() error { return c.create(ctx, s) })
+}
+
+// create creates the role and grants its privileges, in the caller's transaction.
+func (c *userCall) create(ctx context.Context, s *session) error {
+	salt := scramSalt{make([]byte, 16), s.iterations()}
+	rand.Read(salt.bytes)
+	v, err := verifier(c.User.Password, salt)
 	if err != nil {
 		return c.Permanent("cannot derive a SCRAM verifier from the password")
 	}
-	return s.withRoleLock(ctx, u.Name, func() error {
-		exists, open, err := s.role(ctx, u.Name)
-		if err != nil {
-			return err
-		}
-		verb := `CREATE ROLE `
-		if exists {
-			verb = `ALTER ROLE `
-		}
-		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+
-			validUntil(u)); err != nil || open || c.creation == "" {
-			// If the role could already log in, an earlier call has run the "creation" statements.
-			return err
-		}
-		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
-	})
+	exists, open, err := s.role(ctx, c.User.Name)
+	if err != nil {
+		return err
+	}
+	verb := `CREATE`
+	if exists {
+		verb = `ALTER`
+	}
+	err = s.exec(ctx, verb+c.fill(` ROLE {{name}} LOGIN VALID UNTIL {{expires}} `)+passwordClause(v))
+	switch {
+	case sqlState(err) == "42501" && !exists:
+		return c.Permanent("permission denied: the administrator needs CREATEROLE (SQLSTATE 42501)")
+	case err != nil, open, c.creation == "":
+		return err // if the role could already log in, an earlier call has run the "creation" statements
+	}
+	return c.runOption(ctx, s, "creation", c.creation)
 }
 
 func (users) Renew(ctx context.Context, u target.User) error {
@@ -171,23 +176,52 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 	return nil
 }
 
-// disableRole sets NOLOGIN for the role, and terminates its sessions.
+// disableRole sets NOLOGIN for the role, and terminates its sessions. Nothing that the role's
+// sessions do may prevent that, so NOLOGIN has its own transaction, which takes no advisory lock.
 func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, err error) {
-	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
+	name := c.User.Name
+	if err := s.terminateAbandoned(ctx, c.SessionName()); err != nil {
 		return false, err
 	}
-	err = s.withRoleLock(ctx, c.User.Name, func() error {
-		if exists, _, err = s.role(ctx, c.User.Name); err != nil || !exists {
+	if exists, _, err = s.role(ctx, name); err == nil && !exists {
+		// The lock waits for another administrator's session that is still creating the role.
+		err = s.withRoleLock(ctx, name, func() (err error) {
+			exists, _, err = s.role(ctx, name)
+			return err
+		})
+	}
+	if err != nil || !exists {
+		return false, describeError(ctx, c.Step, s.server.Address, err, name)
+	}
+	// A session could block ALTER ROLE with an uncommitted change of its own password, so terminate
+	// the sessions before it, too.
+	joined := s.transact(ctx, name, func() error {
+		if err := s.exec(ctx, c.joinUser(s)); err != nil {
 			return err
 		}
-		// The GRANT makes the administrator a member of the role. Without that membership, only a
-		// superuser could terminate the role's sessions and reassign its objects.
-		return s.exec(ctx, c.fill(`ALTER ROLE {{name}} NOLOGIN; GRANT {{name}} TO CURRENT_USER`))
+		_, _, err := s.value(ctx, signalSessions+`usename = $1`, name)
+		return err
 	})
-	if err != nil || !exists {
-		return false, err
+	err = s.transact(ctx, name, func() error { return s.exec(ctx, c.fill(`ALTER ROLE {{name}} NOLOGIN`)) })
+	switch err = cmp.Or(err, joined); sqlState(err) {
+	case "42704": // a concurrent call has dropped the role
+		return false, nil
+	case "42501":
+		return true, c.Permanent("permission denied: %s cannot drop %s (SQLSTATE 42501): it needs CREATEROLE, INHERIT and, since PostgreSQL 16, ADMIN OPTION on the user", s.user, name)
 	}
-	return true, s.terminate(ctx, `usename = $1`, c.User.Name)
+	if err != nil {
+		return true, describeError(ctx, c.Step, s.server.Address, err, name)
+	}
+	return true, s.disconnect(ctx, name)
+}
+
+// joinUser returns the statement that gives the administrator the privileges of the lease's user.
+// Without them, only a superuser could terminate the user's sessions and reassign its objects.
+func (c *userCall) joinUser(s *session) string {
+	if s.version() >= 16 {
+		return c.fill(`GRANT {{name}} TO CURRENT_USER WITH INHERIT TRUE`)
+	}
+	return c.fill(`GRANT {{name}} TO CURRENT_USER`)
 }
 
 // disableRoleAtStandby waits until the NOLOGIN set by disableRole has replicated to a standby. It
@@ -205,11 +239,10 @@ func (c *userCall) disableRoleAtStandby(ctx context.Context, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.terminate(ctx, `usename = $1`, c.User.Name)
+	return s.disconnect(ctx, c.User.Name)
 }
 
 func (c *userCall) drop(ctx context.Context, s *session) error {
-	u, name := c.User, quoteName(c.User.Name)
 	for _, database := range c.databases {
 		if database == s.server.database {
 			continue
@@ -220,15 +253,18 @@ func (c *userCall) drop(ctx context.Context, s *session) error {
 			return err
 		}
 	}
-	return s.withRoleLock(ctx, u.Name, func() error {
-		if exists, _, err := s.role(ctx, u.Name); err != nil || !exists {
-			return err
-		}
-		if err := c.revoke(ctx, s); err != nil {
-			return err
-		}
-		return s.exec(ctx, `DROP ROLE `+name)
-	})
+	return c.changePrivileges(ctx, s, func() error { return c.dropRole(ctx, s) })
+}
+
+// dropRole revokes the role's privileges and drops it, in the caller's transaction.
+func (c *userCall) dropRole(ctx context.Context, s *session) error {
+	if exists, _, err := s.role(ctx, c.User.Name); err != nil || !exists {
+		return err
+	}
+	if err := c.revoke(ctx, s); err != nil {
+		return err
+	}
+	return s.exec(ctx, c.fill(`DROP ROLE {{name}}`))
 }
 
 // revokeInDatabase removes the role's objects and privileges in another database.
@@ -238,12 +274,12 @@ func (c *userCall) revokeInDatabase(ctx context.Context, server server) error {
 		return err
 	}
 	defer s.close()
-	return s.withRoleLock(ctx, c.User.Name, func() error { return c.revoke(ctx, s) })
+	return c.changePrivileges(ctx, s, func() error { return c.revoke(ctx, s) })
 }
 
 func (c *userCall) revoke(ctx context.Context, s *session) error {
 	if c.revocation != "" {
-		return c.describeStatementError(s.exec(ctx, c.fill(c.revocation)), "revocation")
+		return c.runOption(ctx, s, "revocation", c.revocation)
 	}
 	name, owner := quoteName(c.User.Name), `CURRENT_USER`
 	if c.owner != "" {
@@ -251,23 +287,20 @@ func (c *userCall) revoke(ctx context.Context, s *session) error {
 	}
 	// REASSIGN OWNED runs first and leaves the role without objects. DROP OWNED then has no objects
 	// to drop, and only revokes the role's privileges.
-	return s.exec(ctx, `REASSIGN OWNED BY `+name+` TO `+owner+`; DROP OWNED BY `+name)
+	err := s.exec(ctx, `REASSIGN OWNED BY `+name+` TO `+owner+`; DROP OWNED BY `+name)
+	switch code := sqlState(err); {
+	case code == "42704" && c.owner != "":
+		return c.Permanent("the role %s of option owner does not exist (SQLSTATE %s)", c.owner, code)
+	case code == "42501" && c.owner != "":
+		return c.Permanent("permission denied (SQLSTATE %s): the administrator needs membership in %s (option owner) with INHERIT, and that role needs CREATE where the user has objects", code, c.owner)
+	case code == "42501":
+		return c.Permanent("permission denied (SQLSTATE %s): the administrator needs INHERIT, and CREATE where the user has objects", code)
+	}
+	return err
 }
 
 func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, quoteName(c.User.Name), validUntil(c.User))
-}
-
-// describeStatementError describes an error from running the SQL statements configured in the named
-// option. If the server rejected a statement, the returned error names the option.
-func (c *userCall) describeStatementError(err error, option string) error {
-	// SQLSTATE classes that blame the statement: syntax or access error, unknown database or
-	// schema, invalid data, invalid grantor, invalid role.
-	classes := []string{"42", "3D", "3F", "22", "0L", "0P"}
-	if e := sqlState(err); e != "" && slices.Contains(classes, e[:2]) {
-		return c.Permanent("the server rejects a statement of option %s (SQLSTATE %s)", option, e)
-	}
-	return err
 }
 
 // role reports whether a role exists, and whether it can log in.

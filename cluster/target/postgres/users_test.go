@@ -16,10 +16,10 @@ import (
 func TestPostgresUsers(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
-	db.Exec(t, append(quietly, `CREATE ROLE maker LOGIN CREATEROLE PASSWORD 'maker-password'`,
-		`CREATE SCHEMA iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
-		`GRANT ALL ON SCHEMA iris TO maker WITH GRANT OPTION`,
-		`GRANT SELECT ON iris.measurements TO maker WITH GRANT OPTION`)...)
+	db.CreateLeaseAdmins(t, "maker-password", "maker")
+	db.Exec(t, append(quietly, `CREATE SCHEMA iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
+		`GRANT ALL ON SCHEMA iris TO hizo_leases WITH GRANT OPTION`,
+		`GRANT SELECT ON iris.measurements TO hizo_leases WITH GRANT OPTION`)...)
 	ask := func(name, password, query string) error {
 		ctx, cancel := context.WithTimeout(context.Background(), servertest.Timeout)
 		defer cancel()
@@ -75,7 +75,7 @@ func TestPostgresUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := db.Query(t,
-			`SELECT what || ' by ' || tableowner FROM iris.results, pg_tables WHERE tablename = 'results'`); len(got) != 1 || got[0] != "kept by maker" {
+			`SELECT what || ' by ' || tableowner FROM iris.results, pg_tables WHERE tablename = 'results'`); len(got) != 1 || got[0] != "kept by hizo_leases" {
 			t.Fatalf("%q", got)
 		}
 	})

@@ -116,20 +116,29 @@ func (u *aclUser) sameAs(other *aclUser) bool {
 	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
 }
 
-// replyFields parses a Redis reply of alternating names and values. A value that is a list of
-// strings is joined with spaces. A value that is neither a string nor such a list becomes "".
+// replyFields parses a Redis reply of alternating names and values. Each value is converted with
+// replyText.
 func replyFields(response any) map[string]string {
 	list, _ := response.([]any)
 	all := map[string]string{}
 	for i := 0; i+1 < len(list); i += 2 {
-		name, _ := redis.String(list[i], nil)
-		if texts, err := redis.Strings(list[i+1], nil); err == nil {
-			all[name] = strings.Join(texts, " ")
-		} else {
-			all[name], _ = redis.String(list[i+1], nil)
-		}
+		all[replyText(list[i])] = replyText(list[i+1])
 	}
 	return all
+}
+
+// replyText returns the strings in a reply and in its nested lists, joined with spaces.
+func replyText(response any) string {
+	list, nested := response.([]any)
+	if !nested {
+		text, _ := redis.String(response, nil)
+		return text
+	}
+	texts := make([]string, len(list))
+	for i, item := range list {
+		texts[i] = replyText(item)
+	}
+	return strings.Join(texts, " ")
 }
 
 // user reads an account. It returns nil if there is none.
@@ -141,7 +150,9 @@ func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
 	f := replyFields(response)
 	if hashes, ok := f["passwords"]; ok {
 		// Sort the permissions so that they can be compared. Servers list them in different orders.
-		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"]))
+		rights := slices.Sorted(strings.FieldsSeq(
+			f["commands"] + " " + f["keys"] + " " + f["channels"] + " " + f["selectors"] + " " +
+				strings.TrimPrefix(f["databases"], "alldbs"))) // only Valkey 9.1 and later report databases
 		return &aclUser{
 			slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " "),
 		}, nil

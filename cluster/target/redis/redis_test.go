@@ -2,6 +2,7 @@ package redis_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/cluster/target"
@@ -47,5 +48,29 @@ func TestOptions(t *testing.T) {
 	}
 	if err := redis.NewUsers().Check(map[string]string{"host": "h", "rules": "~x:{{name}}:* +@read"}); err != nil {
 		t.Error(err)
+	}
+}
+
+// Servers do not replicate users. A user's permissions include its selectors (Redis 7.0) and its
+// databases (Valkey 9.1.0), which ACL GETUSER reports in fields of their own.
+func TestDryRunComparesAllPermissions(t *testing.T) {
+	t.Parallel()
+	first, second := servertest.StartRedis(t), servertest.StartRedis(t)
+	rules := []string{"+get", "(+set ~iris:*)"}
+	// The administrator's own list of databases must not get in the way.
+	if first.Try(first.User, first.Password, "ACL", "SETUSER", first.User, "db=3") == nil {
+		rules = append(rules, "db=1")
+	}
+	for _, rule := range rules {
+		first.Do(t, "ACL", "SETUSER", "train", "reset", "on", ">first", "+get")
+		second.Do(t, "ACL", "SETUSER", "train", "reset", "on", ">first", "+get", rule)
+		report := fmt.Sprint(redis.New().(target.DryRunner).DryRun(t.Context(), target.Attempt{
+			Config: targettest.With(first.Config(), "verify_at", fmt.Sprint(servertest.Host, ":", second.Port)),
+			Admin:  targettest.Login(first.User, first.Password), Old: targettest.Login("train", "first"),
+		}))
+		if strings.Contains(report, "other passwords or permissions") != (rule != "+get") ||
+			strings.Contains(report, "{"+string(target.Failed)) {
+			t.Errorf("with %s at one server: %s", rule, report)
+		}
 	}
 }

@@ -1,8 +1,10 @@
 package redis_test
 
 import (
+	"strings"
 	"testing"
 
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/redis"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/cluster/target/targettest"
@@ -30,4 +32,27 @@ func TestRedisUsers(t *testing.T) {
 			Renews: true,
 		}
 	})
+}
+
+// Redis 7.0 and Valkey 9.1 check an administrator's ACL only when it runs a command, and reject
+// unknown command names in rules ("ACL SETUSER" in their manuals).
+func TestRedisUsersDryRun(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartRedis(t)
+	for _, c := range []struct{ lacks, rules, want string }{
+		{"-acl|deluser", "+get", "needs +acl|deluser"}, {"-acl|setuser", "+get", "needs +acl|setuser"},
+		{"-acl|save", "+get", "needs +acl|save"}, {"-get", "+no-such-command", "does not accept the rules"},
+	} {
+		db.Do(t, "ACL", "SETUSER", "maker", "on", ">maker-password", "+@all", c.lacks)
+		err := target.DryRunUser(t.Context(), redis.NewUsers(), target.User{
+			Name: "hizo_test", Password: target.NewPassword(32), Admin: targettest.Login("maker", "maker-password"),
+			Config: targettest.With(db.Config(), "rules", c.rules),
+		})
+		if !target.IsPermanent(err) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v, want %q", err, c.want)
+		}
+		if db.Do(t, "ACL", "GETUSER", "hizo_test") != nil {
+			t.Fatalf("%s: the user remains", c.want)
+		}
+	}
 }

@@ -20,8 +20,9 @@ import (
 
 // awsResponse has the fields that are read from any S3 or IAM response.
 type awsResponse struct {
-	status int
-	date   time.Time // time of the response, by the server's clock
+	status    int
+	date      time.Time // time of the response, by the server's clock
+	seaweedFS bool      // whether the Server header names SeaweedFS
 
 	Code    string      `xml:"Code"`
 	IAMCode string      `xml:"Error>Code"`
@@ -88,7 +89,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 		return a, c.HTTPError(ctx, to, err)
 	}
 	defer response.Body.Close()
-	a.status = response.StatusCode
+	a.status, a.seaweedFS = response.StatusCode, strings.HasPrefix(response.Header.Get("Server"), "SeaweedFS")
 	if a.date, err = http.ParseTime(response.Header.Get("Date")); err != nil {
 		a.date = time.Now()
 	}
@@ -127,9 +128,15 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 			"the clocks of %s and of this node differ by more than 15 minutes, so signatures are rejected", to.Host)
 	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
 		return c.Transient(target.ErrRejected, "%s rejects %s (%s)", to.Host, who, a.Code)
+	case a.Code == "AccessDenied" && a.seaweedFS && (c.self || a.IAMCode != ""):
+		return c.Permanent("%s does not allow iam:%s to %s: start SeaweedFS with -s3.iam.readOnly=false", to.Host,
+			action, who)
+	case a.Code == "AccessDenied" && a.seaweedFS:
+		return c.Permanent("%s does not allow iam:%s to %s, and SeaweedFS ignores IAM policies for that: remove option "+
+			"admin, so that the key rotates itself, or give the administrator the action Admin", to.Host, action, who)
 	case a.Code == "AccessDenied":
 		return c.Permanent("%s does not allow iam:%s to %s: its administrator has to allow that in a policy, also for the addresses of the nodes "+
-			"(aws:SourceIp); SeaweedFS needs -s3.iam.readOnly=false", to.Host, action, who)
+			"(aws:SourceIp)", to.Host, action, who)
 	case a.Code == "AuthorizationHeaderMalformed":
 		return c.Permanent("%s is in another region: set option region", to.Host)
 	case a.Code == "NoSuchEntity":

@@ -120,6 +120,9 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 	case !c.self && list.key(c.caller.Username).ID != "":
 		return nil, now,
 			c.Permanent("the user %s is the administrator's own account: rotate the administrator's secret itself, without option admin", c.user)
+	case c.a.Old != nil && !c.a.Reset && len(list.Keys) == 0:
+		return nil, now, c.Permanent("%s lists no keys for this user: check option username; IAM does not manage users "+
+			"from a configuration file, such as -s3.config of SeaweedFS, so create the user with IAM", c.iam.Host)
 	case c.a.Old != nil && !c.a.Reset && list.key(c.old.Username).ID == "":
 		return nil, now, c.Permanent(
 			"the current key does not belong to this user at %s: check the options username and iam", c.iam.Host)

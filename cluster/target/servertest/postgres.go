@@ -1,11 +1,13 @@
 package servertest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,14 +17,15 @@ import (
 )
 
 // Postgres is a PostgreSQL server for tests. TLS is optional, and passwords must use SCRAM-SHA-256.
-// The server logs every statement and every connection.
+// The server logs every statement and every connection. HIZO_TEST_INITDB can name the initdb
+// program of another installation than Debian's.
 type Postgres struct {
 	server
 	User, Password string // the superuser's credentials
 }
 
 var postgresTemplate = sync.OnceValues(func() (*template, error) {
-	initdb, err := program("postgresql", "initdb", "/usr/lib/postgresql/*/bin")
+	initdb, err := program("postgresql", cmp.Or(os.Getenv("HIZO_TEST_INITDB"), "initdb"), "/usr/lib/postgresql/*/bin")
 	if err != nil {
 		return nil, err
 	}
@@ -145,6 +148,69 @@ func (s *Postgres) Exec(t testing.TB, statements ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// Version returns the server's major version.
+func (s *Postgres) Version(t testing.TB) int {
+	t.Helper()
+	text, err := os.ReadFile(in(s.process.dir, "data/PG_VERSION"))
+	must(t, err)
+	version, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	must(t, err)
+	return version
+}
+
+// CreateRotator creates an administrator for rotations with the SQL of the documentation.
+func (s *Postgres) CreateRotator(t testing.TB, name, password string) {
+	t.Helper()
+	s.execDocumented(t, "docs/reference/rotation-targets.md", `CREATE ROLE rotator`, "rotator", name, "…", password)
+}
+
+// AllowRotation lets an administrator change existing roles, with the SQL of the documentation.
+func (s *Postgres) AllowRotation(t testing.TB, admin string, roles ...string) {
+	t.Helper()
+	if s.Version(t) >= 16 {
+		s.execDocumented(t, "docs/reference/rotation-targets.md", `GRANT train_a, train_b TO rotator`,
+			"rotator", admin, "train_a, train_b", strings.Join(roles, ", "))
+	}
+}
+
+// CreateLeaseAdmins creates administrators for leases with the SQL of the documentation. They act
+// as the group hizo_leases, which may grant the role readers.
+func (s *Postgres) CreateLeaseAdmins(t testing.TB, password string, names ...string) {
+	t.Helper()
+	s.Exec(t, `CREATE ROLE readers`)
+	from := `CREATE ROLE hizo_leases`
+	for _, name := range names {
+		s.execDocumented(t, "docs/guides/dynamic-credentials.md", from, "hizo_admin", name, "$ADMIN_PASSWORD", password)
+		from = `CREATE ROLE hizo_admin`
+	}
+}
+
+// execDocumented runs the SQL of a page, from the line that starts with `from` to the next comment
+// or the end of the block. The pairs in `replace` substitute names and passwords.
+func (s *Postgres) execDocumented(t testing.TB, page, from string, replace ...string) {
+	t.Helper()
+	text, err := os.ReadFile(in(repositoryRoot(), page))
+	must(t, err)
+	m := regexp.MustCompile(`(?ms)^(` + regexp.QuoteMeta(from) + ".*?)^(EOF|```|--)").FindSubmatch(text)
+	if m == nil {
+		t.Fatalf("%s does not contain %q", page, from)
+	}
+	// Keep the passwords out of the server's log, which tests search for leaks.
+	s.Exec(t, `SET log_statement = 'none'; SET log_min_duration_statement = -1`,
+		strings.NewReplacer(replace...).Replace(string(m[1])))
+}
+
+// repositoryRoot returns the closest directory above the test's that contains the documentation.
+func repositoryRoot() string {
+	dir, _ := os.Getwd()
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(in(dir, "docs/index.md")); err == nil {
+			break
+		}
+	}
+	return dir
 }
 
 // Query runs a query as the superuser, and returns the first column of each row as text.

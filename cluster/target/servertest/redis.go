@@ -1,6 +1,7 @@
 package servertest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -8,6 +9,7 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"errors"
+	"os"
 	"strconv"
 	"sync"
 	"testing"
@@ -18,14 +20,14 @@ import (
 )
 
 // Redis is a Redis server. It accepts only TLS connections, keeps its users in an ACL file, and
-// logs at the level debug.
+// logs at the level debug. HIZO_TEST_REDIS can name another program, such as valkey-server.
 type Redis struct {
 	server
 	User, Password string // an administrator's credentials
 }
 
 var redisTemplate = sync.OnceValues(func() (*template, error) {
-	daemon, err := program("redis-server", "redis-server")
+	daemon, err := program("redis-server", cmp.Or(os.Getenv("HIZO_TEST_REDIS"), "redis-server"))
 	if err != nil {
 		return nil, err
 	}

@@ -98,6 +98,46 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	return s
 }
 
+// StartSeaweedFS starts the program in HIZO_TEST_SEAWEEDFS, which serves S3 and IAM at one port. It
+// also returns the key of the user "static", whom the server's configuration file defines.
+func StartSeaweedFS(t testing.TB) (s *S3, static AccessKey) {
+	t.Helper()
+	bin := os.Getenv("HIZO_TEST_SEAWEEDFS")
+	if bin == "" {
+		t.Skip("needs SeaweedFS: run make e2e SUITE=servers")
+	}
+	tpl, err := s3Template()
+	must(t, err)
+	s, static = &S3{Root: AccessKey{"ROOT" + rand.Text(), rand.Text()}}, AccessKey{rand.Text(), rand.Text()}
+	const identity = `{"name": %q, "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": [%q]}`
+	inner, err := tpl.launch("seaweedfs", "KILL", func(dir string, port int) []string {
+		must(t, tpl.write(in(dir, "s3.json"), fmt.Appendf(nil, `{"identities": [`+identity+`, `+identity+`]}`,
+			"root", s.Root.ID, s.Root.Secret, "Admin", "static", static.ID, static.Secret, "List")))
+		command := []string{
+			bin, "-logtostderr", "server", "-dir=" + in(dir, "data"), "-ip=" + Host, "-master.raftHashicorp", "-s3",
+			fmt.Sprint("-s3.port=", port), "-s3.port.iceberg=0", "-s3.iam.readOnly=false",
+			"-s3.config=" + in(dir, "s3.json"), "-s3.cert.file=" + in(dir, "server.crt"),
+			"-s3.key.file=" + in(dir, "server.key"),
+		}
+		for _, name := range []string{
+			"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc",
+			"s3.port.grpc",
+		} {
+			free, err := FreePort()
+			must(t, err)
+			command = append(command, fmt.Sprint("-", name, "=", free))
+		}
+		return command
+	}, func(port int) error {
+		_, err := s.Root.send(tpl.ca, port, "ListUsers")
+		return err
+	})
+	must(t, err)
+	s.server, s.Gateways = *inner, []*Gateway{{*inner}}
+	s.closeAfter(t)
+	return s, static
+}
+
 // HTTPS returns the URL of a port on this machine.
 func HTTPS(port int) string { return fmt.Sprint("https://", Host, ":", port) }
 

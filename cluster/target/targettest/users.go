@@ -41,6 +41,7 @@ func Users(t *testing.T, start func(*testing.T) UsersSubject) {
 		f    func(*testing.T, *usersTest)
 	}{
 		{"creates and drops", createsAndDrops},
+		{"dry run", dryRunLeavesNothing},
 		{"drops what is in use", dropsUsed},
 		{"time over", timeOver},
 		{"renews", renews},
@@ -148,6 +149,14 @@ func createsAndDrops(t *testing.T, m *usersTest) {
 	m.do(t, u, drop)
 	m.do(t, other, drop)
 	m.gone(t, "dropped at last", u)
+}
+
+func dryRunLeavesNothing(t *testing.T, m *usersTest) {
+	u := m.user()
+	m.do(t, u, act{"dry run", func(users target.Users, ctx context.Context, u target.User) error {
+		return target.DryRunUser(ctx, users, u)
+	}})
+	m.gone(t, "after a dry run", u)
 }
 
 func dropsUsed(t *testing.T, m *usersTest) {

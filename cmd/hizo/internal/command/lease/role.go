@@ -10,7 +10,7 @@ import (
 )
 
 type roleCmd struct {
-	Put    rolePutCmd    `cmd:"" help:"Create or change a role. Existing leases keep their settings."`
+	Put    rolePutCmd    `cmd:"" help:"Create or change a role, after a dry run. Existing leases keep their settings."`
 	List   roleListCmd   `cmd:"" help:"List the roles of a vault."`
 	Show   roleShowCmd   `cmd:"" help:"Show a role."`
 	Delete roleDeleteCmd `cmd:"" help:"Delete a role and revoke its leases."`
@@ -35,6 +35,9 @@ func (c *rolePutCmd) Run(s *cli.Session, cl *client.Client) error {
 		Vault: c.Role.Vault, Name: c.Role.Role, Kind: c.Kind, Config: config, Admin: c.Admin,
 		TtlSeconds: c.TTL.Seconds(), MaxTtlSeconds: c.MaxTTL.Seconds(), Limit: c.Limit,
 	})
+	if warning := put.GetWarning(); warning != "" {
+		s.Note("warning: the role is stored, but its dry run did not pass: %s", warning)
+	}
 	return s.ShowResult(put, err, leaseRoleTable(put))
 }
 
