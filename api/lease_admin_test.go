@@ -7,6 +7,7 @@ import (
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
@@ -62,6 +63,7 @@ func leasesOfReplacedAdmins(t *testing.T, l *leases) {
 // Of two transactions that grant privileges on one object, PostgreSQL 15 and 18.6 fail the later
 // one (SQLSTATE XX000). They also reject logins beyond a role's CONNECTION LIMIT (SQLSTATE 53300).
 func leasesOfABurst(t *testing.T, l *leases) {
+	servertest.ServersSuite(t)
 	l.pg.Exec(t, `CREATE SCHEMA burst; CREATE TABLE burst.samples ();
 		GRANT USAGE ON SCHEMA burst TO hizo_leases WITH GRANT OPTION;
 		GRANT SELECT ON burst.samples TO hizo_leases WITH GRANT OPTION; ALTER ROLE maker CONNECTION LIMIT 7`)

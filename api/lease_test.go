@@ -220,6 +220,13 @@ func TestLeases_Slow(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			l.t = t
 			l.role()
+			defer func() {
+				if left, _ := l.Leader().Store().Leases("", "", "", 5); t.Failed() {
+					for _, lease := range left {
+						t.Logf("%s after %d tries: %s", lease.Username, lease.Tries, lease.LastError)
+					}
+				}
+			}()
 			c.test(t, l)
 		})
 		l.Engineer = l.Login("alice")

@@ -63,16 +63,18 @@ e2e-topologies: $(TOOLS)/versitygw ## Rotate against all combinations of replica
 	@tried=$$(grep -c 'topology tried' build/topologies.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
 
 # As root, this suite runs the servers as other users, who must be able to read HIZO_TEST_CONDA (default: build/tools).
-e2e-servers: ## Run the rotation and lease tests on PostgreSQL 18, Valkey and SeaweedFS from conda-forge
+e2e-servers: ## Run the rotation and lease tests on Debian's PostgreSQL, and on PostgreSQL 18, Valkey and SeaweedFS
 	@tools/install-deps.sh --require postgresql pgbouncer
-	set -e; postgresql=$$(tools/conda.sh postgresql=18.6); valkey=$$(tools/conda.sh valkey-server=9.1.0); \
-	seaweedfs=$$(tools/conda.sh seaweedfs=4.18); \
-	export HIZO_TEST_INTEGRATION=1 HIZO_TEST_INITDB=$$postgresql/initdb HIZO_TEST_REDIS=$$valkey/valkey-server \
-	  HIZO_TEST_SEAWEEDFS=$$seaweedfs/weed; \
-	$(GOTEST) -count=1 ./cluster/target/postgres ./cluster/target/redis $(ARGS); \
-	$(GOTEST) -count=1 ./cluster/target/s3 ./api ./cmd/hizod -run 'SeaweedFS|^TestLease|DuringRotation' $(ARGS); \
-	$(GOTEST) -count=1 ./cluster/rotate -run 'PostgreSQL|PgBouncer|EveryGap|RestoredInTheMiddle' -topologies $(ARGS); \
-	$(GOTEST) -count=1 ./cmd/hizo -run 'TestGuides/(dynamic-credentials|rotate-database)|TestClusterScripts/leases' $(ARGS)
+	set -e; export HIZO_TEST_INTEGRATION=1; newest=$$(tools/conda.sh postgresql=18.6); \
+	for bin in /usr/lib/postgresql/*/bin $$newest; do \
+	  export HIZO_TEST_INITDB=$$bin/initdb; echo "with $$bin"; \
+	  $(GOTEST) -count=1 ./cluster/target/postgres ./api ./cmd/hizod -run '^Test(Postgres|Lease)|KilledDuringRotation'; \
+	  $(GOTEST) -count=1 ./cluster/rotate -run 'PostgreSQL|PgBouncer|EveryGap|RestoredInTheMiddle' -topologies; \
+	  $(GOTEST) -count=1 ./cmd/hizo -run 'TestGuides/(dynamic-credentials|rotate-database)|TestClusterScripts/leases'; \
+	done; \
+	valkey=$$(tools/conda.sh valkey-server=9.1.0); seaweedfs=$$(tools/conda.sh seaweedfs=4.18); \
+	HIZO_TEST_REDIS=$$valkey/valkey-server $(GOTEST) -count=1 ./cluster/target/redis; \
+	HIZO_TEST_SEAWEEDFS=$$seaweedfs/weed $(GOTEST) -count=1 ./cluster/target/s3 -run SeaweedFS
 
 e2e-sinks: ## Send the audit log to rsyslog and to the receivers of the OpenTelemetry Collector
 	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl

@@ -93,8 +93,8 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 }
 
 // dryRun creates and drops a user of the role. It returns an error if the role's options or its
-// administrator's privileges are at fault. Any other failure, such as an unreachable server, is
-// returned as a warning, so that a role can be configured before its server.
+// administrator's privileges are at fault. Any other failure, such as an unreachable server or an
+// incomplete secret, is returned as a warning, so that the role can be configured first.
 func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, caller string) (warning string, err error) {
 	slot, err := s.probes.Acquire(ctx, caller, 1)
 	if err != nil {
@@ -112,7 +112,7 @@ func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, caller string)
 	switch {
 	case err == nil:
 		return "", nil
-	case target.IsPermanent(err):
+	case target.IsPermanent(err) && target.AdminLogin(admin.Value).IsSet():
 		return "", apierror.Invalid("config", "the role was not stored, because its dry run failed: %s",
 			s.engine.SafeMessage(err))
 	}

@@ -93,6 +93,7 @@ func testAdminGroup(t *testing.T, db *servertest.Postgres) {
 // On PostgreSQL 18.6, a role with CREATEROLE cannot disable the users that another such role has
 // created (SQLSTATE 42501). On 15 it can.
 func testAlternatingAdmins(t *testing.T, db *servertest.Postgres) {
+	servertest.ServersSuite(t)
 	a, named := pgAttempt(t, db, "alternating", `ALTER ROLE $a CREATEROLE; ALTER ROLE $b CREATEROLE;
 		GRANT readers TO $a, $b WITH ADMIN OPTION`)
 	for range 2 {
@@ -130,6 +131,7 @@ func testResistingJob(t *testing.T, db *servertest.Postgres) {
 // one with "tuple concurrently updated" (SQLSTATE XX000). Rows of pg_database are shared between
 // databases, but advisory locks are not.
 func testConcurrentGrants(t *testing.T, db *servertest.Postgres) {
+	servertest.ServersSuite(t)
 	db.Exec(t, `CREATE DATABASE second`, `GRANT CONNECT ON DATABASE second TO hizo_leases WITH GRANT OPTION`)
 	var jobs sync.WaitGroup
 	for i := range 8 {
@@ -148,6 +150,7 @@ func testConcurrentGrants(t *testing.T, db *servertest.Postgres) {
 // A missing privilege otherwise shows only when a job starts or ends. The cases are from PostgreSQL
 // 15 and 18.6. A GRANT without the grant option can succeed with only a warning ("GRANT", Notes).
 func testUsersDryRun(t *testing.T, db *servertest.Postgres) {
+	servertest.ServersSuite(t)
 	db.Exec(t, `CREATE ROLE team; CREATE TABLE hidden (); CREATE ROLE plain LOGIN PASSWORD 'admin';
 		CREATE ROLE noinherit LOGIN CREATEROLE NOINHERIT PASSWORD 'admin'`)
 	byVersion := func(before16, since16 string) string {
@@ -191,6 +194,7 @@ func testUsersDryRun(t *testing.T, db *servertest.Postgres) {
 // Settings of a role or a database apply to all their sessions (PostgreSQL 15 and 18.6, "ALTER
 // ROLE"). A read-only default also broke another rotator: zalando/postgres-operator#2183.
 func testSettings(t *testing.T, db *servertest.Postgres) {
+	servertest.ServersSuite(t)
 	settings := []string{
 		`default_transaction_read_only = on`, `default_transaction_isolation = serializable`,
 		`statement_timeout = 1`, `lock_timeout = 1`, `search_path = trap, pg_catalog, public`,

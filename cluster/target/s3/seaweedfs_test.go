@@ -28,7 +28,7 @@ func TestSeaweedFS(t *testing.T) {
 	}{
 		{"itself", nil, user("itself"), ""},
 		{"managed", s3Value(s.Root), user("managed"), ""},
-		{"denied", user("rotator"), user("denied"), "the action Admin"},
+		{"denied", s3Value(static), user("denied"), "the action Admin"},
 		{"static", s3Value(s.Root), s3Value(static), "does not manage"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

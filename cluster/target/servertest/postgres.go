@@ -54,6 +54,14 @@ func StartPostgres(t testing.TB) *Postgres {
 	return startPostgres(t, nil)
 }
 
+// ServersSuite skips a PostgreSQL test that is too slow for CI, unless HIZO_TEST_INITDB is set.
+func ServersSuite(t testing.TB) {
+	t.Helper()
+	if os.Getenv("HIZO_TEST_INITDB") == "" {
+		t.Skip("slow: run make e2e SUITE=servers")
+	}
+}
+
 // StartStandby starts a streaming standby of the server, and waits until it has caught up. Both
 // servers start from the same initial data, so the standby needs no base backup.
 func (s *Postgres) StartStandby(t testing.TB) *Postgres {
