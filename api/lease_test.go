@@ -69,6 +69,10 @@ func (g *gates) Drop(ctx context.Context, u target.User) error {
 	return g.through("drop", u, func() error { return g.Users.Drop(ctx, u) })
 }
 
+func (g *gates) DryRun(ctx context.Context, u target.User) error {
+	return target.DryRunUser(ctx, g.Users, u)
+}
+
 // leases is a cluster with the lease role ml/db on a real PostgreSQL server, and the workload
 // train, which may get leases from that role.
 type leases struct {
@@ -220,13 +224,6 @@ func TestLeases_Slow(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			l.t = t
 			l.role()
-			defer func() {
-				if left, _ := l.Leader().Store().Leases("", "", "", 5); t.Failed() {
-					for _, lease := range left {
-						t.Logf("%s after %d tries: %s", lease.Username, lease.Tries, lease.LastError)
-					}
-				}
-			}()
 			c.test(t, l)
 		})
 		l.Engineer = l.Login("alice")
