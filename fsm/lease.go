@@ -66,7 +66,7 @@ type LeaseRole struct {
 	Vault, Name string
 	// random ID that changes whenever the role is updated; each lease refers to one revision
 	Revision [16]byte
-	Target   string // "postgresql", "mariadb" or "redis"
+	Target   string // "postgresql", "mariadb", "mysql" or "redis"
 	// address of the database server, such as "postgresql db.example:5432"
 	Server string
 	Config TargetOptions // settings for the database server

@@ -62,6 +62,22 @@ e2e-topologies: $(TOOLS)/versitygw ## Rotate against all combinations of replica
 	HIZO_TEST_INTEGRATION=1 $(GO) test ./cluster/rotate -run '^TestTopology' -topologies -count=1 -timeout 30m -v | tee build/topologies.txt | grep -v '^=== \|topology tried'
 	@tried=$$(grep -c 'topology tried' build/topologies.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
 
+e2e-mysql: ## Run rotations and leases against MySQL 8.4 and 9 from conda-forge
+	for version in 8.4.2 9.6.0; do \
+	  bin=$$(tools/conda.sh mysql-server=$$version) && HIZO_TEST_MYSQL=$$bin HIZO_TEST_INTEGRATION=1 \
+	    $(GO) test -vet=off ./cluster/rotate -run '^TestMySQL' -count=1 -timeout 30m $(ARGS) || exit; \
+	done
+
+$(TOOLS)/%/installed.txt: tools/services/%.txt
+	@tools/install-deps.sh --require python3 python3-pip python3-venv
+	python3 -m venv --clear --without-pip $(@D)
+	python3 -m pip --python $(@D) install --no-deps --quiet --disable-pip-version-check --no-compile -r $<
+	cp $< $@
+
+e2e-ml-services: $(TOOLS)/mlflow/installed.txt $(TOOLS)/airflow/installed.txt ## Rotate passwords at MLflow and Airflow
+	HIZO_TEST_MLFLOW=$(abspath $(TOOLS))/mlflow/bin HIZO_TEST_AIRFLOW=$(abspath $(TOOLS))/airflow/bin HIZO_TEST_INTEGRATION=1 \
+	  $(GO) test -vet=off ./cluster/rotate -run '^Test(MLflow|Airflow)$$' -count=1 -timeout 30m $(ARGS)
+
 e2e-sinks: ## Send the audit log to rsyslog and to the receivers of the OpenTelemetry Collector
 	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl
 	$(GO) -C tools/collector build -o $(abspath $(TOOLS))/collector .

@@ -161,7 +161,8 @@ func (v *secretView) RotationCommands() map[string]string {
 	set := command("hizo rotation set", v.Name, "--every", "720h", "--wait-for-consumers", "--target")
 	commands := map[string]string{"No server: a random value": set + " generated --field FIELD"}
 	for server, target := range map[string]string{
-		"PostgreSQL": "postgresql", "MariaDB": "mariadb", "Redis": "redis", "LDAP": "ldap", "RabbitMQ": "rabbitmq",
+		"PostgreSQL": "postgresql", "MariaDB": "mariadb", "MySQL": "mysql", "Redis": "redis", "LDAP": "ldap",
+		"RabbitMQ": "rabbitmq",
 	} {
 		commands[server] = set + " " + target + " --option host=HOST --option admin=VAULT/PATH"
 	}

@@ -15,8 +15,8 @@ type Endpoint struct{ host, port string }
 
 // defaultPorts maps a kind of target or a URL scheme to its default port.
 var defaultPorts = map[string]string{
-	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389",
-	"ldaps": "636",
+	"postgresql": "5432", "mariadb": "3306", "mysql": "3306", "redis": "6379", "http": "80", "https": "443",
+	"ldap": "389", "ldaps": "636",
 }
 
 // Endpoints returns the server addresses that a target's options name. Servers that the target

@@ -129,6 +129,7 @@ func rotationTargets(cfg config.Rotation, members *cluster.Directory) (map[strin
 		"generated":  generated.New(),
 		"postgresql": postgres.New(),
 		"mariadb":    mariadb.New(),
+		"mysql":      mariadb.NewMySQL(),
 		"redis":      redis.New(),
 		"ldap":       ldap.New(),
 		"s3":         s3.New(guard),
@@ -167,6 +168,7 @@ func leaseUsers() map[string]target.Users {
 	return map[string]target.Users{
 		"postgresql": postgres.NewUsers(),
 		"mariadb":    mariadb.NewUsers(),
+		"mysql":      mariadb.NewMySQLUsers(),
 		"redis":      redis.NewUsers(),
 	}
 }

@@ -52,6 +52,10 @@ type keyRequest struct {
 	// Items, Name and ID are JSON pointers into the response of the request that lists keys. Items
 	// locates the list. Name and ID locate those fields within each item.
 	Items, Name, ID string
+	// Page and After are for a list that has pages, and name the query parameter that selects the
+	// next one. Page gets the page's number, counted from 1. After gets the last ID of the
+	// previous page.
+	Page, After string
 }
 
 var (
@@ -170,8 +174,10 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 		}
 	}
 	switch {
-	case part != "proof" && r.Rejected != nil, part != "left" && r.Items+r.Name+r.ID != "":
-		return errors.New("rejected belongs to proof; items, name and id belong to left")
+	case part != "proof" && r.Rejected != nil, part != "left" && r.Items+r.Name+r.ID+r.Page+r.After != "":
+		return errors.New("rejected belongs to proof; items, name, id, page and after belong to left")
+	case r.Page != "" && r.After != "":
+		return errors.New("give page or after, not both")
 	case part == "left":
 		// An empty Items is valid, and means that the whole response is the list. Append "/" so
 		// that it passes the check below.

@@ -12,7 +12,9 @@ import (
 	"maps"
 	"net"
 	"net/url"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/hizo/hizo/cluster/target"
@@ -261,23 +263,53 @@ func (c *call) orphanedKeys(keys []listedKey) []listedKey {
 	return slices.DeleteFunc(slices.Clone(keys), func(k listedKey) bool { return !c.isEarlier(k) || c.isOld(k) })
 }
 
-func (c *call) list(ctx context.Context) ([]listedKey, error) {
+// maxListBytes limits the names and IDs of all pages of a key list together.
+const maxListBytes = 1 << 20
+
+// nextPageLink matches a Link header that points to a further page (RFC 8288).
+var nextPageLink = regexp.MustCompile(`rel="?next\b`)
+
+// list returns all of the account's keys. If the list has pages, it reads until a page is empty or
+// has "has_more": false. It fails if it can tell that it has only a part of the list, because a key
+// that is left out would not be revoked.
+func (c *call) list(ctx context.Context) (keys []listedKey, _ error) {
 	left := c.service.Left
-	body, err := c.do(ctx, left, c.service.Admin)
-	if err != nil {
-		return nil, err
-	}
-	items, ok := jsonapi.At(body, left.Items).([]any)
-	if !ok {
-		return nil, c.Permanent("%s: the response has no list at %q", left.Do, left.Items)
-	}
-	keys := make([]listedKey, len(items))
-	for i, item := range items {
-		if keys[i] = (listedKey{jsonapi.Text(item, left.Name), jsonapi.Text(item, left.ID)}); keys[i].id == "" {
-			return nil, c.Permanent("%s: an item of the list has no id at %s", left.Do, left.ID)
+	parameter, query, size := left.Page+left.After, url.Values{}, 0
+	for page := 1; ; page++ {
+		response, err := c.do(ctx, left, c.service.Admin, query)
+		if err != nil {
+			return nil, err
+		}
+		items, ok := jsonapi.At(response.Body, left.Items).([]any)
+		if !ok {
+			return nil, c.Permanent("%s: the response has no list at %q", left.Do, left.Items)
+		}
+		before := len(keys)
+		for _, item := range items {
+			k := listedKey{jsonapi.Text(item, left.Name), jsonapi.Text(item, left.ID)}
+			if k.id == "" {
+				return nil, c.Permanent("%s: an item of the list has no id at %s", left.Do, left.ID)
+			}
+			keys, size = append(keys, k), size+len(k.name)+len(k.id)
+		}
+		more, known := jsonapi.At(response.Body, "/has_more").(bool)
+		more = more || slices.ContainsFunc(response.Header.Values("Link"), nextPageLink.MatchString)
+		switch {
+		case parameter == "" && more:
+			return nil, c.Permanent("%s: the list has more pages: add page or after to left in the description", left.Do)
+		case !more && (known || parameter == "" || len(items) == 0):
+			return keys, nil
+		case len(items) == 0 || before > 0 && keys[before-1] == keys[len(keys)-1]:
+			// A key that was created between two requests can cause this once, so retry.
+			return nil, c.Transient(nil, "%s: the parameter %s does not select the next page", left.Do, parameter)
+		case size > maxListBytes:
+			return nil, c.Permanent("%s: the names and ids in the list exceed %d bytes", left.Do, maxListBytes)
+		case left.Page != "":
+			query.Set(parameter, strconv.Itoa(page+1))
+		default:
+			query.Set(parameter, keys[len(keys)-1].id)
 		}
 	}
-	return keys, nil
 }
 
 func (c *call) revokeAll(ctx context.Context, keys []listedKey) error {

@@ -31,6 +31,7 @@ func TestDescriptionsAreChecked(t *testing.T) {
 	to := httpkey.New(target.Guard{})
 	for description, accounts := range map[string]string{
 		"gitea": "", "jupyterhub": "", "weaviate": "a,b", "rabbitmq": "a,b", "etcd": "a,b",
+		"mlflow": "a,b", "airflow": "a,b", "openai": "",
 		"# mine\n---" + ownDescription: "",
 	} {
 		if err := to.Check(map[string]string{
@@ -40,7 +41,7 @@ func TestDescriptionsAreChecked(t *testing.T) {
 		}
 	}
 	for _, c := range []struct{ from, to, want string }{
-		{ownDescription, "mine.yaml", "etcd, gitea, jupyterhub, rabbitmq, weaviate, or give a file"},
+		{ownDescription, "mine.yaml", "airflow, etcd, gitea, jupyterhub, mlflow, openai, rabbitmq, weaviate, or give a file"},
 		{"https://", "http://", "option url"},
 		{"https://", "https://me:pass@", "option url"},
 		{"service.example", "service.example/{admin.password}", "option url"},

@@ -102,8 +102,10 @@ func (f *templateFiller) headers(templates map[string]string) map[string]string 
 }
 
 // send fills in the placeholders of r and sends the request. The headers of r override the common
-// headers.
-func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string) (jsonapi.Response, error) {
+// headers. The query, which may be nil, is added to that of r.
+func (c *call) send(
+	ctx context.Context, r *keyRequest, common map[string]string, query url.Values,
+) (jsonapi.Response, error) {
 	f := &templateFiller{call: c, request: r}
 	method, template, _ := strings.Cut(r.Do, " ")
 	path, headers, body := f.path(template), f.headers(common), mapStrings(r.JSON, f.text)
@@ -111,40 +113,48 @@ func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string
 	if f.err != nil {
 		return jsonapi.Response{}, f.err
 	}
+	if len(query) > 0 {
+		separator := "?"
+		if strings.Contains(path, "?") {
+			separator = "&"
+		}
+		path += separator + query.Encode()
+	}
 	return c.api.Send(ctx, method, path, headers, body)
 }
 
-// do sends a request that must succeed, extracts the values listed in r.Take, and returns the
-// response body.
-func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) (any, error) {
-	response, err := c.send(ctx, r, common)
+// do sends a request that must succeed, and extracts the values listed in r.Take.
+func (c *call) do(
+	ctx context.Context, r *keyRequest, common map[string]string, query url.Values,
+) (jsonapi.Response, error) {
+	response, err := c.send(ctx, r, common, query)
 	if err != nil {
-		return nil, err
+		return response, err
 	}
 	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
 	// Treat a 400 from the login as transient, like a 401. The administrator's password may be in
 	// the middle of its own rotation.
 	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest:
-		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret",
+		return response, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret",
 			r.Do, c.url.Host)
 	case !ok:
-		return nil, c.api.StatusError(r.Do, response.Status)
+		return response, c.api.StatusError(r.Do, response.Status)
 	}
 	for into, pointer := range r.Take {
 		text := jsonapi.Text(response.Body, pointer)
 		if text == "" {
-			return nil, c.Permanent("%s: the response has no text or number at %s", r.Do, pointer)
+			return response, c.Permanent("%s: the response has no text or number at %s", r.Do, pointer)
 		}
 		scope, name, _ := strings.Cut(into, ".")
 		c.scopes[scope][c.fieldFor(scope, name)] = secret.Copy([]byte(text))
 	}
-	return response.Body, nil
+	return response, nil
 }
 
 func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	c.scopes["key"] = v
 	proof := c.service.Proof
-	response, err := c.send(ctx, proof, nil)
+	response, err := c.send(ctx, proof, nil, nil)
 	switch ok, wrong := response.Matches(proof.OK...), response.Matches(proof.Rejected...); {
 	case err != nil:
 		return err
@@ -162,13 +172,13 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 // Grant stores the key in v.
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	c.scopes["new"] = v
-	_, err := c.do(ctx, c.service.Make, c.service.Admin)
+	_, err := c.do(ctx, c.service.Make, c.service.Admin, nil)
 	return err
 }
 
 func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	c.scopes["old"] = v
-	_, err := c.do(ctx, c.service.End, c.service.Admin)
+	_, err := c.do(ctx, c.service.End, c.service.Admin, nil)
 	return err
 }
 
@@ -176,7 +186,7 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 // rotated.
 func (c *call) loginAndCheck(ctx context.Context, values ...target.Value) error {
 	if c.service.Login != nil {
-		if _, err := c.do(ctx, c.service.Login, nil); err != nil {
+		if _, err := c.do(ctx, c.service.Login, nil, nil); err != nil {
 			return err
 		}
 	}
@@ -184,7 +194,7 @@ func (c *call) loginAndCheck(ctx context.Context, values ...target.Value) error 
 		if c.scopes["account"] = v; v == nil || c.service.Check == nil {
 			continue
 		}
-		if _, err := c.do(ctx, c.service.Check, c.service.Admin); err != nil {
+		if _, err := c.do(ctx, c.service.Check, c.service.Admin, nil); err != nil {
 			return err
 		}
 	}

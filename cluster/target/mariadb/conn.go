@@ -1,6 +1,7 @@
 package mariadb
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -28,8 +29,8 @@ var (
 	errNoAccount     = errors.New("account not found")
 )
 
-// accountName identifies a MariaDB account: a user name, and a pattern for the hosts that it may
-// connect from.
+// accountName identifies an account: a user name, and a pattern for the hosts that it may connect
+// from.
 type accountName struct{ user, host string }
 
 func (a accountName) String() string { return a.user + "@" + a.host }
@@ -48,8 +49,9 @@ type session struct {
 	target.Step
 }
 
-// openSession logs in. If multiStatements is true, a query may contain several statements. Only
-// challenge-response authentication is allowed, so the password itself is never sent.
+// openSession logs in. If multiStatements is true, a query may contain several statements. The
+// plugins of MariaDB use challenge-response authentication. Those of MySQL can request the password
+// itself, which is then encrypted by TLS or with the server's RSA key.
 func openSession(
 	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
 ) (*session, error) {
@@ -61,8 +63,8 @@ func openSession(
 	c.ConnectionAttributes = "program_name:" + name
 	c.Logger = log.New(io.Discard, "", 0) // the driver would log untrusted text from the server
 	// Have the server close idle sessions. Otherwise a Hizo node that hangs would hold its lock on
-	// the account forever.
-	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5", "max_statement_time": "10"}
+	// the account forever. MySQL has no max_statement_time, and skips comments that begin with M!.
+	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5 /*M! , max_statement_time = 10 */"}
 	connector, err := mysql.NewConnector(c)
 	if err != nil {
 		return nil, s.Permanent("invalid connection options")
@@ -88,6 +90,15 @@ func openSession(
 	return &session{conn, db, a, s}, nil
 }
 
+// login logs in at the session's server as another user, and logs out.
+func (m *session) login(ctx context.Context, l target.Login) error {
+	other, err := openSession(ctx, m.Step, m.addr, l, "hizo verify", false)
+	if err == nil {
+		other.close()
+	}
+	return err
+}
+
 // close closes the connection, which releases the session's locks.
 func (m *session) close() {
 	_, _ = m.Conn.Close(), m.db.Close() // no request is pending, so a close error is harmless
@@ -99,7 +110,12 @@ func (m *session) exec(ctx context.Context, about, query string) error {
 }
 
 // column returns the first column of a query's result. It returns the driver's error unchanged.
-func (m *session) column(ctx context.Context, query string, args ...any) (all []string, _ error) {
+func (m *session) column(ctx context.Context, query string, args ...any) ([]string, error) {
+	return m.namedColumn(ctx, "", query, args...)
+}
+
+// namedColumn is like column, but returns the column with the given name if there is one.
+func (m *session) namedColumn(ctx context.Context, name, query string, args ...any) (all []string, _ error) {
 	rows, err := m.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, err
@@ -109,35 +125,44 @@ func (m *session) column(ctx context.Context, query string, args ...any) (all []
 	if err != nil || len(names) == 0 {
 		return nil, err
 	}
-	var first sql.NullString
-	into := append([]any{&first}, slices.Repeat([]any{new(any)}, len(names)-1)...)
+	var value sql.NullString
+	into := slices.Repeat([]any{new(any)}, len(names))
+	into[max(0, slices.Index(names, name))] = &value
 	for rows.Next() {
 		if err := rows.Scan(into...); err != nil {
 			return nil, err
 		}
-		all = append(all, first.String)
+		all = append(all, value.String)
 	}
 	return all, rows.Err()
 }
 
-var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.`)
+var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.(\d+)`)
 
-// checkVersion returns an error unless the server is a MariaDB whose accounts can have several
-// passwords.
+// checkVersion returns an error unless the server is of the target's kind, and its accounts can
+// have several passwords.
 func (m *session) checkVersion(ctx context.Context) error {
-	var version string
-	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&version); err != nil {
+	var text string
+	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&text); err != nil {
 		return describeError(ctx, m.Step, m.addr, err, "")
 	}
-	parts := versionPattern.FindStringSubmatch(version)
-	if parts == nil || !strings.Contains(version, "MariaDB") {
-		return m.Permanent("%s is not MariaDB", m.addr)
+	kind, name, oldest := kindMySQL, "MySQL", []int{8, 0, 24}
+	if strings.Contains(text, "MariaDB") {
+		kind, name, oldest = kindMariaDB, "MariaDB", []int{10, 4, 0}
 	}
-	major, _ := strconv.Atoi(parts[1]) // the pattern matches only digits
-	minor, _ := strconv.Atoi(parts[2])
-	if major < 10 || major == 10 && minor < 4 {
-		return m.Permanent("%s is MariaDB %d.%d: 10.4 is the first that holds two passwords for one account",
-			m.addr, major, minor)
+	version := make([]int, 3)
+	if parts := versionPattern.FindStringSubmatch(text); parts != nil {
+		for i := range version {
+			version[i], _ = strconv.Atoi(parts[i+1]) // the pattern matches only digits
+		}
+	}
+	switch {
+	case kind != m.Kind:
+		return m.Permanent("%s is %s: use --target %s for a rotation, or --kind %[3]s for a lease role",
+			m.addr, name, kind)
+	case slices.Compare(version, oldest) < 0:
+		return m.Permanent("%s is %s %d.%d.%d: Hizo needs %d.%d.%d or later", m.addr, name,
+			version[0], version[1], version[2], oldest[0], oldest[1], oldest[2])
 	}
 	return nil
 }
@@ -161,8 +186,7 @@ func (m *session) lock(ctx context.Context, a accountName) error {
 			return describeError(ctx, m.Step, m.addr, err, a.String())
 		}
 		if holder.Valid {
-			if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(holder.Int64, 10)); err != nil &&
-				!hasErrorNumber(err, 1094) {
+			if err := m.killSession(ctx, holder.Int64); err != nil {
 				return describeError(ctx, m.Step, m.addr, err, a.String())
 			}
 		}
@@ -170,6 +194,14 @@ func (m *session) lock(ctx context.Context, a accountName) error {
 			return m.NetworkError(ctx, m.addr, err)
 		}
 	}
+}
+
+// killSession kills a session, unless it has ended already. It returns the driver's error unchanged.
+func (m *session) killSession(ctx context.Context, id int64) error {
+	if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(id, 10)); !hasErrorNumber(err, 1094) {
+		return err
+	}
+	return nil
 }
 
 // authRule is one authentication rule of an account. A login succeeds if any rule accepts it.
@@ -185,6 +217,14 @@ func (r authRule) clause() string {
 	return quoteName(r.Plugin) + " USING '" + strings.ReplaceAll(r.Auth, "'", "''") + "'"
 }
 
+// identified returns the clause of CREATE USER and ALTER USER that sets this rule.
+func (r authRule) identified(kind string) string {
+	if kind == kindMySQL { // the salts that MySQL generates contain backslashes and control characters
+		return "IDENTIFIED WITH " + quoteName(r.Plugin) + " AS 0x" + hex.EncodeToString([]byte(r.Auth))
+	}
+	return "IDENTIFIED VIA " + r.clause()
+}
+
 // accepts reports whether this rule accepts the login.
 func (r authRule) accepts(l target.Login) bool {
 	switch r.Plugin {
@@ -192,12 +232,16 @@ func (r authRule) accepts(l target.Login) bool {
 		return r.Auth == nativeHash(l.Password)
 	case pluginEd25519:
 		return r.Auth == ed25519Hash(l.Password)
+	case pluginCachingSHA2, pluginSHA256:
+		return matchesSHA256Crypt(r.Auth, l.Password)
 	}
 	return false
 }
 
 // isPassword reports whether the rule uses one of the password plugins that Hizo sets.
-func (r authRule) isPassword() bool { return r.Plugin == pluginNative || r.Plugin == pluginEd25519 }
+func (r authRule) isPassword() bool {
+	return slices.Contains([]string{pluginNative, pluginEd25519, pluginCachingSHA2, pluginSHA256}, r.Plugin)
+}
 
 // isPlaceholder reports whether the rule uses a password plugin but has no usable password hash.
 func (r authRule) isPlaceholder() bool {
@@ -216,15 +260,26 @@ func (m *session) rules(ctx context.Context, a accountName) ([]authRule, error) 
 	}
 	rules, err := parseRules(text)
 	if err != nil {
-		return nil, m.Permanent("mysql.global_priv of %s has an unknown format", a)
+		return nil, m.unknownFormat(a)
+	}
+	if m.Kind == kindMySQL && !rules[0].isPassword() {
+		return nil, m.Permanent("%s logs in through a plugin without a stored password: change it to %s",
+			a, pluginCachingSHA2)
 	}
 	return rules, nil
 }
 
-// priv reads the JSON that the server stores for an account.
+func (m *session) unknownFormat(a accountName) error {
+	return m.Permanent("%s stores the account %s in an unknown format", m.addr, a)
+}
+
+// priv reads the JSON document that describes an account.
 func (m *session) priv(ctx context.Context, a accountName) (text []byte, err error) {
-	err = m.QueryRowContext(ctx, "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?", a.user,
-		a.host).Scan(&text)
+	query := "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?"
+	if m.Kind == kindMySQL {
+		query = mysqlAccountQuery
+	}
+	err = m.QueryRowContext(ctx, query, a.user, a.host).Scan(&text)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, m.Transient(errors.Join(target.ErrPermanent, errNoAccount),
 			"account %s not found at %s: set option user_host if its hosts are others", a, m.addr)
@@ -249,24 +304,6 @@ func parseRules(text []byte) ([]authRule, error) {
 		}
 	}
 	return priv.Or, nil
-}
-
-// set replaces the authentication rules of an account. If the list is empty, it stores a rule that
-// rejects every login, because an account without rules would need no password.
-func (m *session) set(ctx context.Context, a accountName, rules []authRule) error {
-	rules = slices.DeleteFunc(slices.Clone(rules), authRule.isPlaceholder)
-	if len(rules) == 0 {
-		rules = []authRule{{pluginNative, "invalid"}}
-	}
-	var clauses []string
-	for _, r := range rules {
-		// A backslash cannot be escaped reliably, because the escaping rules depend on sql_mode.
-		if strings.Contains(r.Auth, `\`) {
-			return m.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
-		}
-		clauses = append(clauses, r.clause())
-	}
-	return m.exec(ctx, a.String(), "ALTER USER "+a.quoted()+" IDENTIFIED VIA "+strings.Join(clauses, " OR "))
 }
 
 func hasErrorNumber(err error, number uint16) bool {
@@ -294,14 +331,25 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 		}
 		return s.NetworkError(ctx, a, err)
 	}
+	changePrivileges, killPrivileges := "CREATE USER on *.* and SELECT on mysql.global_priv", "CONNECTION ADMIN"
+	if s.Kind == kindMySQL {
+		changePrivileges = "CREATE USER and REPLICATION CLIENT on *.*, SELECT on mysql.user, " +
+			"and SYSTEM_USER if the account has it"
+		killPrivileges = "PROCESS and CONNECTION_ADMIN"
+	}
 	switch n := e.Number; n {
 	case 1045, 1698:
 		return s.Transient(target.ErrRejected, "%s rejects the login of %s (error %d)", a, account, n)
-	case 4151:
+	case 3118, 4151:
 		return s.Permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
 	case 4150:
 		return s.Transient(errBlocked,
 			"%s blocks %s (error %d, max_password_errors): stop the job that repeats a wrong password, then run FLUSH PRIVILEGES", a, account, n)
+	case 3955:
+		return s.Transient(errBlocked,
+			"%s blocks %s (error %d, FAILED_LOGIN_ATTEMPTS): stop the job that repeats a wrong password, then run ALTER USER with ACCOUNT UNLOCK", a, account, n)
+	case 4006:
+		return s.Permanent("permission denied: %s is the definer of a view or stored program (error %d): the administrator needs ALLOW_NONEXISTENT_DEFINER on *.*", account, n)
 	case 1820, 1862:
 		return s.Transient(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)",
 			account, a, n)
@@ -322,7 +370,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1524:
 		return s.Permanent("%s has not loaded the plugin for %s (error %d): check option plugin", a, account, n)
 	case 1044, 1142, 1143, 1227, 1370:
-		return s.Permanent("permission denied: the administrator cannot change %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
+		return s.Permanent("permission denied: the administrator cannot change %s (error %d): it needs %s",
+			cmp.Or(account, "accounts"), n, changePrivileges)
 	case 1396:
 		return s.Permanent("account %s not found at %s, or it cannot be changed (error %d)", account, a, n)
 	case 1290, 1836:
@@ -335,8 +384,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1053, 1317, 1927:
 		return s.Transient(nil, "%s ended the session (error %d)", a, n)
 	case 1095:
-		return s.Permanent("permission denied: the administrator cannot kill the sessions of %s (error %d): it needs CONNECTION ADMIN on *.*", account, n)
-	case 1049, 1146, 1147, 1141, 1959:
+		return s.Permanent("permission denied: the administrator cannot kill the sessions of %s (error %d): it needs %s on *.*", account, n, killPrivileges)
+	case 1049, 1146, 1147, 1141, 1959, 3523:
 		return s.Permanent("what a statement names is not there (error %d): check the options creation and revocation",
 			n)
 	case 1064:

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	c, err := beginCall(a, "dry-run")
+func (t rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
+	c, err := t.beginCall(a, "dry-run")
 	var name string
 	if err == nil {
 		name, err = c.NextAccount()
@@ -34,6 +34,10 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	}
 	if string(priv["account_locked"]) == "true" {
 		r.Add(target.Failed, "%s is locked (ACCOUNT LOCK)", account)
+	}
+	if n := strings.Trim(string(priv["failed_login_attempts"]), `"0`); n != "" && c.Accounts == nil {
+		r.Add(target.Warning,
+			"%s has FAILED_LOGIN_ATTEMPTS: a job that repeats the old password blocks the account for all jobs; use mode=alternating", account)
 	}
 	checkPrivileges(ctx, &r, p)
 	named := map[string]bool{}
@@ -80,7 +84,7 @@ func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *s
 			r.Check(err, "the current value logs in at %s", s.addr)
 		}
 	}
-	if n := s.number("MAX_PASSWORD_ERRORS"); c.Accounts == nil && n < math.MaxUint32 {
+	if n := s.number("MAX_PASSWORD_ERRORS"); c.Accounts == nil && 0 < n && n < math.MaxUint32 {
 		r.Add(target.Warning,
 			"%s has max_password_errors=%.0f: a job that repeats the old password blocks the account for all jobs; use mode=alternating", s.addr, n)
 	}
@@ -116,17 +120,17 @@ func checkPrivileges(ctx context.Context, r *target.Report, s *server) {
 	}
 }
 
-// readSettings returns the top-level fields of an account's JSON document in mysql.global_priv.
+// readSettings returns the top-level fields of an account's JSON document.
 func (m *session) readSettings(ctx context.Context, a accountName) (members map[string]json.RawMessage, _ error) {
 	text, err := m.priv(ctx, a)
 	if err == nil && json.Unmarshal(text, &members) != nil {
-		err = m.Permanent("mysql.global_priv of %s has an unknown format", a)
+		err = m.unknownFormat(a)
 	}
 	return members, err
 }
 
 // compareAccounts reports differences in settings and privileges between the two alternating
-// accounts. It does not compare ownership, because MariaDB tables have no owner.
+// accounts. It does not compare ownership, because tables have no owner.
 func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server) {
 	var settings [2]map[string]json.RawMessage
 	for i, name := range c.Accounts {
@@ -136,7 +140,7 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 			return
 		}
 	}
-	var differ, hidden []string
+	var differ []string
 	for _, name := range []string{
 		"access", "default_role", "ssl_type", "ssl_cipher", "x509_issuer", "x509_subject", "password_lifetime",
 		"max_questions", "max_updates", "max_connections", "max_user_connections", "max_statement_time",
@@ -145,6 +149,29 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 		if strings.TrimLeft(string(settings[0][name]), `0."`) != strings.TrimLeft(string(settings[1][name]), `0."`) {
 			differ = append(differ, strings.Replace(name, "access", "global privileges", 1))
 		}
+	}
+	grants, hidden := s.compareGrants(ctx, accountName{c.Accounts[0], c.userHost},
+		accountName{c.Accounts[1], c.userHost})
+	differ = append(differ, grants...)
+	both := strings.Join(c.Accounts, " and ")
+	if differ != nil {
+		r.Add(target.Warning, "%s differ in %s: compare SHOW GRANTS and SHOW CREATE USER", both,
+			strings.Join(differ, ", "))
+	}
+	if hidden != nil {
+		r.Add(target.Unchecked, "whether %s have the same %s: the administrator needs SELECT on mysql.* for that", both,
+			strings.Join(hidden, ", "))
+	}
+	if differ == nil && hidden == nil {
+		r.Add(target.Passed, "%s have the same privileges, roles and settings", both)
+	}
+}
+
+// compareGrants returns the kinds of privileges that differ between two accounts with the same host
+// part, and the kinds that the administrator cannot read.
+func (s *server) compareGrants(ctx context.Context, a, b accountName) (differ, hidden []string) {
+	if s.Kind == kindMySQL {
+		return s.compareMySQLGrants(ctx, a, b)
 	}
 	for _, t := range []struct{ what, table, columns string }{
 		{"roles", "roles_mapping", "Role, Admin_option"},
@@ -158,23 +185,12 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 	} {
 		alone, err := s.column(ctx, "SELECT 1 FROM mysql."+t.table+" WHERE User IN (?, ?) AND Host = ? GROUP BY "+
 			t.columns+" HAVING COUNT(*) = 1",
-			c.Accounts[0], c.Accounts[1], c.userHost)
+			a.user, b.user, a.host)
 		if err != nil {
 			hidden = append(hidden, t.what)
 		} else if len(alone) > 0 {
 			differ = append(differ, t.what)
 		}
 	}
-	both := strings.Join(c.Accounts, " and ")
-	if differ != nil {
-		r.Add(target.Warning, "%s differ in %s: compare SHOW GRANTS and SHOW CREATE USER", both,
-			strings.Join(differ, ", "))
-	}
-	if hidden != nil {
-		r.Add(target.Unchecked, "whether %s have the same %s: the administrator needs SELECT on mysql.* for that", both,
-			strings.Join(hidden, ", "))
-	}
-	if differ == nil && hidden == nil {
-		r.Add(target.Passed, "%s have the same privileges, roles and settings", both)
-	}
+	return differ, hidden
 }

@@ -2,6 +2,7 @@ package mariadb
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/crypto/secret"
@@ -14,6 +15,21 @@ func TestHashes(t *testing.T) {
 	}
 	if got := ed25519Hash(secret.Copy([]byte("secret"))); got != "ZIgUREUg5PVgQ6LskhXmO+eZLS0nC8be6HPjYWR4YJY" {
 		t.Error(got)
+	}
+}
+
+// TestSHA256Crypt compares digests with those of `openssl passwd -5 -salt saltstring`. The tests
+// against MySQL cover its longer salts.
+func TestSHA256Crypt(t *testing.T) {
+	for password, want := range map[string]string{
+		strings.Repeat("p", 1):   "bHDezQ11.kGpMEJnAYcLH3GbJx50MyBJhhBEEKwts0/",
+		strings.Repeat("p", 32):  "yqJNhK2BWr/oslLyF3.DSMU8ECg4cunGgVzluUBrbXB",
+		strings.Repeat("p", 33):  "7dnjUKOgmew7AqBqQizpwlVeJGXqdGS70vuej.2DXpB",
+		strings.Repeat("p", 128): "O4pLYgxulsR.26j.IUx6dOEDGENlik0IS/1Q5O3J.Z9",
+	} {
+		if got := sha256Crypt(secret.Copy([]byte(password)), "saltstring", defaultRounds); got != want {
+			t.Errorf("%s: %s", password, got)
+		}
 	}
 }
 

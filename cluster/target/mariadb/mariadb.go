@@ -1,4 +1,5 @@
-// Package mariadb changes the password of a MariaDB account.
+// Package mariadb changes the password of a MariaDB or MySQL account. The two servers share their
+// protocol and most statements. This comment describes MariaDB, and mysql.go has the differences.
 //
 // The "mode" option selects how passwords are rotated:
 //   - dual: one account accepts both passwords until the old password is retired.
@@ -24,6 +25,7 @@
 package mariadb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -32,11 +34,17 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
+// The kinds of target in this package.
+const (
+	kindMariaDB = "mariadb"
+	kindMySQL   = "mysql"
+)
+
 // rotator implements target.Target.
-type rotator struct{}
+type rotator struct{ kind string }
 
 // New returns the target of kind "mariadb".
-func New() target.Target { return rotator{} }
+func New() target.Target { return rotator{kindMariaDB} }
 
 // call is the state of one rotation step.
 type call struct {
@@ -46,15 +54,17 @@ type call struct {
 	// checked
 	verify   bool
 	userHost string // host part of the account name, 'user'@'host'
-	plugin   string
+	plugin   string // "" if the account keeps its plugin
 }
 
-func readOptions(config map[string]string) (*call, error) {
+func (t rotator) readOptions(config map[string]string) (*call, error) {
 	o := target.ReadOptions(config)
 	c := &call{
 		PasswordCall: o.PasswordCall(), serverOptions: readServerOptions(o), userHost: o.Text("user_host", "%"),
-		plugin: o.Choice("plugin", pluginNative, pluginEd25519),
 		verify: o.Choice("verify", "yes", "no") == "yes",
+	}
+	if t.kind == kindMariaDB {
+		c.plugin = o.Choice("plugin", pluginNative, pluginEd25519)
 	}
 	c.ReadMode(o, "dual", "accounts")
 	if c.plugin == pluginEd25519 && c.Accounts == nil {
@@ -63,21 +73,21 @@ func readOptions(config map[string]string) (*call, error) {
 	return c, o.Err()
 }
 
-func (rotator) Check(config map[string]string) error {
-	_, err := readOptions(config)
+func (t rotator) Check(config map[string]string) error {
+	_, err := t.readOptions(config)
 	return err
 }
 
-func beginCall(a target.Attempt, name string) (*call, error) {
-	c, err := readOptions(a.Config)
-	if err = c.Begin("mariadb", name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {
-		err = c.Permanent("MariaDB lets no account add a password to itself: set option admin to a secret with the fields username and password")
+func (t rotator) beginCall(a target.Attempt, name string) (*call, error) {
+	c, err := t.readOptions(a.Config)
+	if err = c.Begin(t.kind, name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {
+		err = c.Permanent("this target needs an administrator: set option admin to a secret with the fields username and password")
 	}
 	return c, err
 }
 
-func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err error) {
-	err = runStep(ctx, a, "stage", func(c *call, g *group) error {
+func (t rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err error) {
+	err = t.runStep(ctx, a, "stage", func(c *call, g *group) error {
 		name, err := c.NextAccount()
 		if err != nil {
 			return err
@@ -116,7 +126,7 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 	if !c.verify {
 		return nil
 	}
-	err := c.login(ctx, s, l)
+	err := s.login(ctx, l)
 	if !target.IsRejected(err) {
 		return err
 	}
@@ -138,12 +148,25 @@ func (c *call) checkStoredPassword(ctx context.Context, s *session, l target.Log
 	return err
 }
 
-func (c *call) login(ctx context.Context, s *server, l target.Login) error {
-	session, err := openSession(ctx, c.Step, s.addr, l, "hizo verify", false)
-	if err == nil {
-		session.close()
+// keepCached calls fillLoginCache, unless the options forbid logins as the account.
+func (c *call) keepCached(ctx context.Context, s *server, l target.Login) error {
+	if !c.verify {
+		return nil
 	}
-	return err
+	return s.fillLoginCache(ctx, l)
+}
+
+// keepOldCached calls keepCached for the old password, if it belongs to the account that the
+// attempt changes. It skips a password that the server does not have, because a failed login counts
+// toward FAILED_LOGIN_ATTEMPTS.
+func (c *call) keepOldCached(ctx context.Context, s *server) error {
+	if c.Kind != kindMySQL || c.Old.Username != c.New.Username {
+		return nil
+	}
+	if rules, err := s.rules(ctx, c.account(c.Old)); err != nil || !admits(rules, c.Old) {
+		return err
+	}
+	return c.keepCached(ctx, s, c.Old)
 }
 
 // ignoreAfterAuth returns nil if err occurred after the server accepted the password, and err
@@ -155,8 +178,8 @@ func ignoreAfterAuth(err error) error {
 	return err
 }
 
-func (rotator) Apply(ctx context.Context, a target.Attempt) error {
-	return runStep(ctx, a, "apply", func(c *call, g *group) error {
+func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
+	return t.runStep(ctx, a, "apply", func(c *call, g *group) error {
 		s := g.primary.session
 		if err := c.lock(ctx, s); err != nil {
 			return err
@@ -170,20 +193,28 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 				return err
 			}
 		}
-		next := []authRule{passwordRule(c.plugin, c.New.Password)}
+		next := []authRule{g.primary.passwordRule(cmp.Or(c.plugin, rules[0].Plugin), c.New.Password)}
 		for _, r := range rules {
 			if r.accepts(c.Old) {
 				next = append(next, r)
 			}
 		}
 		next = append(next, slices.DeleteFunc(rules, func(r authRule) bool { return r.accepts(c.Old) })...)
-		return s.set(ctx, c.account(c.New), next)
+		if err := c.set(ctx, s, c.account(c.New), next); err != nil {
+			return err
+		}
+		return c.keepOldCached(ctx, g.primary)
 	})
 }
 
-func (rotator) Verify(ctx context.Context, a target.Attempt) error {
-	return runStep(ctx, a, "verify", func(c *call, g *group) error {
-		logsIn := func(s *server) error { return ignoreAfterAuth(c.verifyLogin(ctx, g, s, c.New)) }
+func (t rotator) Verify(ctx context.Context, a target.Attempt) error {
+	return t.runStep(ctx, a, "verify", func(c *call, g *group) error {
+		logsIn := func(s *server) error {
+			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, s, c.New)); err != nil {
+				return err
+			}
+			return c.keepOldCached(ctx, s)
+		}
 		if err := logsIn(g.primary); err != nil {
 			return err
 		}
@@ -192,21 +223,29 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 }
 
 // Retire removes the old password, and waits until the removal has reached the other servers.
-func (rotator) Retire(ctx context.Context, a target.Attempt) error {
-	return runStep(ctx, a, "retire", func(c *call, g *group) error {
-		if err := c.retire(ctx, g.primary.session); err != nil || !c.Old.IsSet() {
+func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
+	return t.runStep(ctx, a, "retire", func(c *call, g *group) error {
+		if err := c.retire(ctx, g.primary.session); err != nil {
+			return err
+		}
+		if err := c.keepCached(ctx, g.primary, c.New); err != nil {
 			return err
 		}
 		return g.forEachOther(func(s *server) error {
-			return g.waitForRules(ctx, s, c.account(c.Old), func(rules []authRule) bool {
-				return !admits(rules, c.Old)
-			})
+			if c.Old.IsSet() {
+				if err := g.waitForRules(ctx, s, c.account(c.Old), func(rules []authRule) bool {
+					return !admits(rules, c.Old)
+				}); err != nil {
+					return err
+				}
+			}
+			return c.keepCached(ctx, s, c.New)
 		})
 	})
 }
 
-// retire removes the old password. In alternating mode, it also leaves the new password as the only
-// password of the newly active account.
+// retire removes the old password. In alternating mode and on MySQL, it also leaves the new
+// password as the only password of its account.
 func (c *call) retire(ctx context.Context, s *session) error {
 	if err := c.lock(ctx, s); err != nil {
 		return err
@@ -218,7 +257,7 @@ func (c *call) retire(ctx context.Context, s *session) error {
 	if !admits(rules, c.New) {
 		return c.WrongPassword(c.New, s.addr)
 	}
-	if c.Old.Username != c.New.Username {
+	if c.Old.Username != c.New.Username || c.Kind == kindMySQL {
 		err = c.removeRules(ctx, s, c.account(c.New), rules, func(r authRule) bool {
 			return r.isPassword() && !r.accepts(c.New)
 		})
@@ -234,8 +273,8 @@ func (c *call) retire(ctx context.Context, s *session) error {
 
 // Fence rolls the attempt back: it kills the attempt's database session and removes the new
 // password. It keeps the new password if the old one is invalid, to avoid locking the account out.
-func (rotator) Fence(ctx context.Context, a target.Attempt) error {
-	c, err := beginCall(a, "fence")
+func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := t.beginCall(a, "fence")
 	if err != nil || c.New.Username == "" { // an attempt without new credentials has changed nothing
 		return err
 	}
@@ -245,10 +284,13 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err = g.err; err == nil {
 		at, err = g.primary, c.fence(ctx, g.primary.session)
 	}
+	if err == nil {
+		return c.keepOldCached(ctx, at)
+	}
 	// Apply and the rollback can fail for the same reason, such as a missing privilege. If the
 	// server rejects the new password, there is nothing to roll back, so ignore the error.
 	if errors.Is(err, errNoAccount) ||
-		target.IsPermanent(err) && c.verify && target.IsRejected(c.login(ctx, at, c.New)) {
+		target.IsPermanent(err) && c.verify && target.IsRejected(at.login(ctx, c.New)) {
 		return nil
 	}
 	return err
@@ -266,8 +308,8 @@ func (c *call) fence(ctx context.Context, s *session) error {
 }
 
 // runStep logs in as the administrator, finds the primary and runs f.
-func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *group) error) error {
-	c, err := beginCall(a, name)
+func (t rotator) runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *group) error) error {
+	c, err := t.beginCall(a, name)
 	if err != nil {
 		return err
 	}
@@ -304,7 +346,28 @@ func (c *call) removeRules(
 	if !slices.ContainsFunc(rules, which) {
 		return nil
 	}
-	return s.set(ctx, a, slices.DeleteFunc(slices.Clone(rules), which))
+	return c.set(ctx, s, a, slices.DeleteFunc(slices.Clone(rules), which))
+}
+
+// set replaces the authentication rules of an account. If the list is empty, it stores a rule that
+// rejects every login, because an account without rules would need no password.
+func (c *call) set(ctx context.Context, s *session, a accountName, rules []authRule) error {
+	rules = slices.DeleteFunc(slices.Clone(rules), authRule.isPlaceholder)
+	if c.Kind == kindMySQL {
+		return c.setMySQL(ctx, s, a, rules)
+	}
+	if len(rules) == 0 {
+		rules = []authRule{{pluginNative, "invalid"}}
+	}
+	var clauses []string
+	for _, r := range rules {
+		// A backslash cannot be escaped reliably, because the escaping rules depend on sql_mode.
+		if strings.Contains(r.Auth, `\`) {
+			return c.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
+		}
+		clauses = append(clauses, r.clause())
+	}
+	return s.exec(ctx, a.String(), "ALTER USER "+a.quoted()+" IDENTIFIED VIA "+strings.Join(clauses, " OR "))
 }
 
 // admits reports whether an account with these rules accepts a login.

@@ -2,6 +2,7 @@ package mariadb_test
 
 import (
 	"fmt"
+	"net"
 	"testing"
 
 	"github.com/hizo/hizo/cluster/target"
@@ -31,6 +32,11 @@ func TestMariaDB(t *testing.T) {
 	account := func(t *testing.T, name, how string) {
 		db.Exec(t, `SET SESSION sql_log_off = 1`, fmt.Sprintf("CREATE USER `%s`@'%%' IDENTIFIED %s", name, how))
 	}
+	t.Run("the target mysql names the target mariadb", func(t *testing.T) {
+		s := subject(db.Config(), "train")
+		a := target.Attempt{Config: s.Config, Admin: s.Admin, Old: s.First}
+		_ = targettest.DryRunAndStage(t, mariadb.NewMySQL(), &a, "is MariaDB: use --target mariadb") // it checks the error
+	})
 	t.Run("dual", func(t *testing.T) {
 		targettest.Target(t, func(t *testing.T) targettest.Subject {
 			name := targettest.HostileName()
@@ -59,6 +65,35 @@ func TestMariaDB(t *testing.T) {
 			return s
 		})
 	})
+}
+
+// The driver collects the packets of a message without any limit, so the connection must have one.
+func TestResponseSizeIsLimited(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	const packets, size = 4, 1<<24 - 1
+	sent := make(chan error)
+	go func() {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		packet := append([]byte{0xFF, 0xFF, 0xFF, 0}, make([]byte, size)...)
+		for ; err == nil && packet[3] < packets; packet[3]++ {
+			_, err = conn.Write(packet)
+		}
+		_ = conn.Close()
+		sent <- err
+	}()
+	_, err = mariadb.NewMySQL().Stage(t.Context(), target.Attempt{
+		Config: map[string]string{"host": l.Addr().String()}, Admin: targettest.Login("rotator", "password"),
+	})
+	if complete := <-sent == nil; complete || err == nil {
+		t.Errorf("the node has read the whole response: %t; the step's error: %v", complete, err)
+	}
 }
 
 func TestOptions(t *testing.T) {

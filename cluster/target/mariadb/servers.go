@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/secret"
 )
 
-// MariaDB replicates accounts, so this package changes them only on the primary and then waits for
-// replication. Being writable does not identify the primary: a replica that is not read-only also
-// accepts ALTER USER, but the change never reaches the primary.
+// The servers replicate accounts, so this package changes them only on the primary and then waits
+// for replication. Being writable does not identify the primary: a replica that is not read-only
+// also accepts ALTER USER, but the change never reaches the primary.
 
 // replicaLagTimeout is how long one step waits for a replica to catch up. After that the step
 // fails, and is retried later.
@@ -36,7 +37,7 @@ func readServerOptions(o *target.Options) serverOptions {
 
 // server is one of the configured servers.
 type server struct {
-	*session       // connection as the administrator; if err is set, only its addr field is valid
+	*session       // connection as the administrator; if err is set, only addr and Step are valid
 	err      error // error from connecting or logging in
 	required bool  // the server is listed in the "verify_at" option
 	state    map[string]string
@@ -60,18 +61,16 @@ func (s *server) readState(ctx context.Context) error {
 	if err := s.checkVersion(ctx); err != nil {
 		return err
 	}
-	lines, err := s.column(ctx,
+	if s.Kind == kindMySQL {
+		return s.readMySQLState(ctx)
+	}
+	err := s.readVariables(ctx,
 		`SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN
 		('SLAVES_RUNNING', 'SLAVES_CONNECTED', 'SLAVE_HEARTBEAT_PERIOD', 'WSREP_CLUSTER_SIZE', 'WSREP_CLUSTER_STATE_UUID')
 		UNION ALL SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME IN
 		('READ_ONLY', 'WSREP_ON', 'HOSTNAME', 'PORT', 'SERVER_ID', 'MAX_PASSWORD_ERRORS')`)
 	if err != nil {
-		return describeError(ctx, s.Step, s.addr, err, "")
-	}
-	s.state = map[string]string{}
-	for _, line := range lines {
-		name, value, _ := strings.Cut(line, "=")
-		s.state[name] = value
+		return err
 	}
 	if s.replica = s.number("SLAVES_RUNNING") > 0; s.replica {
 		return nil
@@ -83,6 +82,22 @@ func (s *server) readState(ctx context.Context) error {
 	}
 	s.replica = len(sources) > 0
 	return describeError(ctx, s.Step, s.addr, err, "")
+}
+
+// readVariables fills s.state from a query whose rows have the form NAME=VALUE.
+func (s *server) readVariables(ctx context.Context, query string) error {
+	lines, err := s.column(ctx, query)
+	s.state = map[string]string{}
+	for _, line := range lines {
+		name, value, _ := strings.Cut(line, "=")
+		s.state[name] = value
+	}
+	return describeError(ctx, s.Step, s.addr, err, "")
+}
+
+// passwordRule returns the authentication rule for a password, with the server's hash settings.
+func (s *server) passwordRule(plugin string, password secret.Bytes) authRule {
+	return passwordRule(plugin, password, int(s.number("DIGEST_ROUNDS")))
 }
 
 // identity returns a key that identifies the server, regardless of the address used to reach it.
@@ -119,7 +134,7 @@ func (m serverOptions) connect(
 	all := slices.Concat(m.hosts, m.verifyAt)
 	g := &group{}
 	for i, a := range all {
-		g.servers = append(g.servers, &server{session: &session{addr: a}, required: i >= len(m.hosts)})
+		g.servers = append(g.servers, &server{session: &session{addr: a, Step: s}, required: i >= len(m.hosts)})
 	}
 	visit := func(ctx context.Context, i int) error {
 		session, err := openSession(ctx, s, all[i], admin, name, multiStatements)
@@ -232,9 +247,14 @@ func (g *group) waitForRules(ctx context.Context, s *server, a accountName, want
 
 // caughtUp reports whether a replica is known to have applied the primary's whole binary log.
 func (g *group) caughtUp(ctx context.Context, s *server) bool {
+	positionQuery, behindQuery := "SELECT @@gtid_binlog_pos", "SELECT MASTER_GTID_WAIT(?, 0)"
+	if s.Kind == kindMySQL {
+		positionQuery = "SELECT @@global.gtid_executed FROM DUAL WHERE @@gtid_mode = 'ON'"
+		behindQuery = "SELECT NOT GTID_SUBSET(?, @@global.gtid_executed)"
+	}
 	var position string
 	var behind int
 	return s.replica && g.primary != nil &&
-		g.primary.QueryRowContext(ctx, "SELECT @@gtid_binlog_pos").Scan(&position) == nil &&
-		s.QueryRowContext(ctx, "SELECT MASTER_GTID_WAIT(?, 0)", position).Scan(&behind) == nil && behind == 0
+		g.primary.QueryRowContext(ctx, positionQuery).Scan(&position) == nil &&
+		s.QueryRowContext(ctx, behindQuery, position).Scan(&behind) == nil && behind == 0
 }

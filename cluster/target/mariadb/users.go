@@ -11,21 +11,21 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// users manages MariaDB accounts for leases.
+// users manages MariaDB or MySQL accounts for leases.
 //
-// MariaDB commits each statement separately, so a crash can leave an account with only some of its
-// privileges. A retry of Create runs all statements again, so those in the "creation" option must
-// be idempotent, like GRANT.
+// The server commits each statement separately, so a crash can leave an account with only some of
+// its privileges. A retry of Create runs all statements again, so those in the "creation" option
+// must be idempotent, like GRANT.
 //
-// MariaDB can expire a password only after a whole number of days (PASSWORD EXPIRE INTERVAL). A
+// The server can expire a password only after a whole number of days (PASSWORD EXPIRE INTERVAL). A
 // shorter lease therefore expires on time only if Hizo is running and drops the account.
 //
 // Drop first locks the account (ACCOUNT LOCK), so logins fail even if Drop is interrupted. Tables
 // are kept, because they belong to databases and not to accounts.
-type users struct{}
+type users struct{ kind string }
 
 // NewUsers returns the target.Users implementation that manages MariaDB accounts for leases.
-func NewUsers() target.Users { return users{} }
+func NewUsers() target.Users { return users{kindMariaDB} }
 
 // userCall is the state of one call that creates, renews or drops the database user of a lease.
 type userCall struct {
@@ -37,24 +37,26 @@ type userCall struct {
 	revocation string
 }
 
-func readUserOptions(config map[string]string) (*userCall, error) {
+func (t users) readUserOptions(config map[string]string) (*userCall, error) {
 	o := target.ReadOptions(config)
 	c := &userCall{
 		serverOptions: readServerOptions(o), account: accountName{host: o.Text("user_host", "%")},
-		plugin:   o.Choice("plugin", pluginNative, pluginEd25519),
-		creation: o.Template("creation"), revocation: o.Template("revocation"),
+		plugin: pluginCachingSHA2, creation: o.Template("creation"), revocation: o.Template("revocation"),
+	}
+	if t.kind == kindMariaDB {
+		c.plugin = o.Choice("plugin", pluginNative, pluginEd25519)
 	}
 	return c, o.Err()
 }
 
-func (users) Check(config map[string]string) error {
-	_, err := readUserOptions(config)
+func (t users) Check(config map[string]string) error {
+	_, err := t.readUserOptions(config)
 	return err
 }
 
-func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
-	c, err := readUserOptions(u.Config)
-	if err := c.Begin("mariadb", name, u, err); err != nil {
+func (t users) beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
+	c, err := t.readUserOptions(u.Config)
+	if err := c.Begin(t.kind, name, u, err); err != nil {
 		return nil, nil, err
 	}
 	c.account.user = u.Name
@@ -71,8 +73,8 @@ func (c *userCall) lockPrimary(ctx context.Context, g *group) (*server, error) {
 
 // Create creates the user on the primary, and waits until it has replicated to the servers in the
 // "verify_at" option.
-func (users) Create(ctx context.Context, u target.User) error {
-	c, g, err := beginUserCall(ctx, u, "create")
+func (t users) Create(ctx context.Context, u target.User) error {
+	c, g, err := t.beginUserCall(ctx, u, "create")
 	if err != nil {
 		return err
 	}
@@ -82,11 +84,15 @@ func (users) Create(ctx context.Context, u target.User) error {
 		return err
 	}
 	account := c.account.quoted()
+	login := target.Login{Username: u.Name, Password: u.Password}
+	// The real password is set last, so a replica that has it also has the user's privileges.
+	unknown, rule := s.passwordRule(c.plugin, target.NewPassword(target.PasswordLength)),
+		s.passwordRule(c.plugin, u.Password)
 	for _, statement := range []string{
-		"CREATE USER IF NOT EXISTS " + account + " IDENTIFIED VIA mysql_native_password USING 'invalid'",
+		"CREATE USER IF NOT EXISTS " + account + " " + unknown.identified(c.Kind),
 		c.fill(c.creation),
-		"ALTER USER " + account + " IDENTIFIED VIA " + passwordRule(c.plugin, u.Password).clause() + " " +
-			expiryClause(time.Now(), u.Expires) + " ACCOUNT UNLOCK",
+		"ALTER USER " + account + " " + rule.identified(c.Kind) + " " + expiryClause(time.Now(), u.Expires) +
+			" ACCOUNT UNLOCK",
 	} {
 		if statement == "" {
 			continue
@@ -100,16 +106,19 @@ func (users) Create(ctx context.Context, u target.User) error {
 			return s.err
 		}
 		if err := g.waitForRules(ctx, s, c.account, func(rules []authRule) bool {
-			return admits(rules, target.Login{Username: u.Name, Password: u.Password})
+			return admits(rules, login)
 		}); err != nil {
 			return err
 		}
+		if err := s.fillLoginCache(ctx, login); err != nil {
+			return err
+		}
 	}
-	return nil
+	return s.fillLoginCache(ctx, login)
 }
 
-func (users) Renew(ctx context.Context, u target.User) error {
-	c, g, err := beginUserCall(ctx, u, "renew")
+func (t users) Renew(ctx context.Context, u target.User) error {
+	c, g, err := t.beginUserCall(ctx, u, "renew")
 	if err != nil {
 		return err
 	}
@@ -126,7 +135,7 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		Changed int64 `json:"password_last_changed"`
 	}
 	if err := json.Unmarshal(text, &priv); err != nil {
-		return c.Permanent("mysql.global_priv of %s has an unknown format", c.account)
+		return s.unknownFormat(c.account)
 	}
 	return s.exec(ctx, c.account.String(),
 		"ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
@@ -135,8 +144,8 @@ func (users) Renew(ctx context.Context, u target.User) error {
 // Drop drops the user on every configured server that is not a replica, because after a failover
 // the user may exist only on the former primary. On each replica, Drop waits until the user is gone
 // and kills the user's sessions. Drop returns an error if any configured server is unreachable.
-func (users) Drop(ctx context.Context, u target.User) error {
-	c, g, err := beginUserCall(ctx, u, "drop")
+func (t users) Drop(ctx context.Context, u target.User) error {
+	c, g, err := t.beginUserCall(ctx, u, "drop")
 	if err != nil {
 		return err
 	}
@@ -194,17 +203,26 @@ func (c *userCall) drop(ctx context.Context, s *server) error {
 // replicated.
 func (c *userCall) kill(ctx context.Context, s *server) error {
 	for {
-		result, err := s.ExecContext(ctx, "KILL HARD USER "+quoteName(c.User.Name))
-		if err != nil {
+		if killed, err := s.killUser(ctx, c.User.Name); err != nil || killed == 0 {
 			return describeError(ctx, c.Step, s.addr, err, c.account.String())
-		}
-		if killed, _ := result.RowsAffected(); killed == 0 { // RowsAffected never fails with this driver
-			return nil
 		}
 		if err := target.Pause(ctx); err != nil {
 			return c.NetworkError(ctx, s.addr, err)
 		}
 	}
+}
+
+// killUser tells the user's sessions to end, and returns their number. It returns the driver's
+// error unchanged.
+func (s *server) killUser(ctx context.Context, user string) (int64, error) {
+	if s.Kind == kindMySQL {
+		return s.killMySQL(ctx, user)
+	}
+	result, err := s.ExecContext(ctx, "KILL HARD USER "+quoteName(user))
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
 }
 
 func (c *userCall) fill(text string) string {

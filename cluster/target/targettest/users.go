@@ -68,8 +68,8 @@ type usersTest struct {
 
 // user returns a new user that does not exist on the server yet.
 func (m *usersTest) user() target.User {
-	u := target.User{
-		Name: "hizo_" + uuid.NewString(), Password: secret.Copy([]byte("password-" + uuid.NewString())),
+	u := target.User{ // the name is as long as that of a lease's user
+		Name: "hizo_" + uuid.NewString()[:26], Password: secret.Copy([]byte("password-" + uuid.NewString())),
 		Expires: time.Now().Add(time.Hour), Config: m.Config, Admin: m.Admin,
 	}
 	m.addSecret(target.Value{"password": u.Password})

@@ -6,4 +6,4 @@ make:
   take: {new.password: /sha1, new.id: /id}
 proof: {do: GET /api/v1/user, headers: {Authorization: "token {key.password}"}, ok: ["200"], rejected: ["401"]}
 end: {do: "DELETE /api/v1/users/{old.username}/tokens/{old.id}", ok: ["204", "404"]}
-left: {do: "GET /api/v1/users/{now.username}/tokens?limit=50", name: /name, id: /id}
+left: {do: "GET /api/v1/users/{now.username}/tokens?limit=50", name: /name, id: /id, page: page}

@@ -80,7 +80,7 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	} else if err != nil {
 		return Response{}, h.HTTPError(ctx, h.Base, err)
 	}
-	result := Response{Status: response.StatusCode}
+	result := Response{Status: response.StatusCode, Header: response.Header}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()              // float64 would round large IDs
 	_ = decoder.Decode(&result.Body) // if the body is not JSON, only the status is used
@@ -106,6 +106,7 @@ func (h Client) StatusError(call string, status int) error {
 // Response is a response of an API. Its body can hold keys, so no part of it goes into an error.
 type Response struct {
 	Status int
+	Header http.Header
 	Body   any // decoded JSON body, or nil
 }
 

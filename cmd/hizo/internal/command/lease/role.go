@@ -18,7 +18,7 @@ type roleCmd struct {
 
 type rolePutCmd struct {
 	Role   cli.LeaseRoleName `arg:"" name:"vault/role" help:"Name of the role."`
-	Kind   string            `required:"" placeholder:"KIND" help:"Kind of server: postgresql, mariadb or redis."`
+	Kind   string            `required:"" placeholder:"KIND" help:"Kind of server: postgresql, mariadb, mysql or redis."`
 	Admin  string            `required:"" placeholder:"VAULT/PATH" help:"The secret with the username and password of the account that creates and drops users."`
 	Option []string          `placeholder:"K=V" sep:"none" help:"Server option, such as host=db.example. Use K=@FILE to read a file. Can be repeated."`
 	TTL    cli.Duration      `name:"ttl" default:"1h" placeholder:"TIME" help:"Lifetime of a lease."`

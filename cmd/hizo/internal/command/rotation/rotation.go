@@ -42,7 +42,7 @@ type setCmd struct {
 	Cron     string       `placeholder:"\"0 3 * * *\"" xor:"when" help:"Rotation schedule in crontab(5) format."`
 	TZ       string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window, such as Europe/Berlin (default: UTC)."`
 	Window   string       `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Time window in which rotations can start. Separate multiple windows with semicolons."`
-	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
+	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
 	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"Target option, such as host=db.internal or admin=VAULT/PATH. Use NAME=@FILE to read a file. Can be repeated. Do not put secret values in options."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
 	Grace    cli.Duration `default:"10m" help:"Minimum time that the old value stays valid. Does not apply to accounts that hold only one value."`
