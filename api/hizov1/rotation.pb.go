@@ -80,8 +80,8 @@ type SetRotationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
-	// Required. One of: generated, postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook,
-	// command.
+	// Required. One of: generated, postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key,
+	// webhook, command.
 	Target           string            `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	Options          map[string]string `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
 	EverySeconds     int64             `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // set either every_seconds or cron
@@ -694,7 +694,8 @@ type Rotation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// One of: generated, postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command.
+	// One of: generated, postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key, webhook,
+	// command.
 	Target           string            `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	Options          map[string]string `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	EverySeconds     int64             `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`

@@ -55,7 +55,8 @@ func startKeyService(t *testing.T) *keyService {
 	for range otherKeys {
 		s.add("of another team")
 	}
-	// handle serves the given patterns. Anyone but the administrator needs a valid key.
+	// handle serves the given patterns. OpenAI's admin requests need the admin key, and all other
+	// requests need a listed key.
 	handle := func(admin bool, respond func(http.ResponseWriter, *http.Request) any, patterns ...string) {
 		for _, pattern := range patterns {
 			mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -69,11 +70,15 @@ func startKeyService(t *testing.T) *keyService {
 					w.WriteHeader(http.StatusUnauthorized)
 					return
 				}
+				if project := r.PathValue("project"); project != "" && project != "proj_1" {
+					w.WriteHeader(http.StatusNotFound)
+					return
+				}
 				_ = json.NewEncoder(w).Encode(respond(w, r)) // tests cut connections
 			})
 		}
 	}
-	const project, user = "/v1/organization/projects/proj_1/", "/api/v1/users/svc_1/"
+	const project, user = "/v1/organization/projects/{project}/", "/api/v1/users/svc_1/"
 	handle(false, func(http.ResponseWriter, *http.Request) any { return nil }, "GET /v1/models", "GET /api/v1/user")
 	handle(true, func(_ http.ResponseWriter, r *http.Request) any {
 		var k fakeKey
@@ -85,7 +90,8 @@ func startKeyService(t *testing.T) *keyService {
 		if i := s.index(r.PathValue("id")); i < 0 {
 			w.WriteHeader(http.StatusNotFound)
 		} else {
-			s.deleted[s.keys[i].value], s.keys = s.lag, slices.Delete(s.keys, i, i+1)
+			s.deleted[s.keys[i].value] = s.lag
+			s.keys = slices.Delete(s.keys, i, i+1)
 		}
 		if strings.HasPrefix(r.URL.Path, user) {
 			w.WriteHeader(http.StatusNoContent)
