@@ -76,6 +76,22 @@ e2e-servers: ## Run the rotation and lease tests on Debian's PostgreSQL, and on 
 	HIZO_TEST_REDIS=$$valkey/valkey-server $(GOTEST) -count=1 ./cluster/target/redis; \
 	HIZO_TEST_SEAWEEDFS=$$seaweedfs/weed $(GOTEST) -count=1 ./cluster/target/s3 -run SeaweedFS
 
+e2e-mysql: ## Run rotations and leases against MySQL 8.4 and 9 from conda-forge
+	for version in 8.4.2 9.6.0; do \
+	  bin=$$(tools/conda.sh mysql-server=$$version) && HIZO_TEST_MYSQL=$$bin HIZO_TEST_INTEGRATION=1 \
+	    $(GO) test -vet=off ./cluster/rotate -run '^TestMySQL' -count=1 -timeout 30m $(ARGS) || exit; \
+	done
+
+$(TOOLS)/%/installed.txt: tools/services/%.txt
+	@tools/install-deps.sh --require python3 python3-pip python3-venv
+	python3 -m venv --clear --without-pip $(@D)
+	python3 -m pip --python $(@D) install --no-deps --quiet --disable-pip-version-check --no-compile -r $<
+	cp $< $@
+
+e2e-ml-services: $(TOOLS)/mlflow/installed.txt $(TOOLS)/airflow/installed.txt ## Rotate passwords at MLflow and Airflow
+	HIZO_TEST_MLFLOW=$(abspath $(TOOLS))/mlflow/bin HIZO_TEST_AIRFLOW=$(abspath $(TOOLS))/airflow/bin HIZO_TEST_INTEGRATION=1 \
+	  $(GO) test -vet=off ./cluster/rotate -run '^Test(MLflow|Airflow)$$' -count=1 -timeout 30m $(ARGS)
+
 e2e-sinks: ## Send the audit log to rsyslog and to the receivers of the OpenTelemetry Collector
 	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl
 	$(GO) -C tools/collector build -o $(abspath $(TOOLS))/collector .
