@@ -212,11 +212,11 @@ func TestLeases_Slow(t *testing.T) {
 		name string
 		test func(*testing.T, *leases)
 	}{
-		{"dry run", leaseRoleDryRun}, {"burst", leasesOfABurst}, {"replaced administrators", leasesOfReplacedAdmins},
 		{"rights", leaseTakesARight}, {
 			"outlive their admin", leasesOutliveTheirAdmin,
 		}, {"a user that stays", leaseUserWithObjects},
 		{"of one job", leasesOfOneJob},
+		{"dry run", leaseRoleDryRun}, {"burst", leasesOfABurst}, {"replaced administrators", leasesOfReplacedAdmins},
 		{
 			"over before it is released", leaseOverBeforeItsRelease,
 		}, {"one run", leaseIsAUserForOneRun}, {"end with their identity", leasesEndWithTheirIdentity},
