@@ -95,6 +95,8 @@ func StartAirflow(t testing.TB) *PasswordAPI {
 	s.startPython(t, bin, password, []string{
 		"AIRFLOW__CORE__AUTH_MANAGER=airflow.providers.fab.auth_manager.fab_auth_manager.FabAuthManager",
 		"AIRFLOW__CORE__LOAD_EXAMPLES=false",
+		// The default of five failed logins in 40 seconds suffices for a rotation, but not for tests.
+		"AIRFLOW__FAB__AUTH_RATE_LIMITED=false",
 	}, func(string) [][]string {
 		return [][]string{
 			{"db", "migrate"},
