@@ -207,7 +207,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"api/service/secret/inject_whole.go": 1, // audited as inject
 		"api/service/upstream/broker.go":     1, // audited as connect or upstream.check
 		"api/service/lease/service.go":       1, // audited as lease
-		"cluster/lease/lease.go":             1, // audited as lease.admin
+		"cluster/lease/admin.go":             1, // audited as lease.admin
 		"cluster/rotate/values.go":           2, // audited as rotation
 		"cluster/backup.go":                  1, // audited as backup
 		"api/gate/call.go":                   2, // helpers for the calls above
