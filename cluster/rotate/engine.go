@@ -30,7 +30,7 @@ type Config struct {
 	Logger  *slog.Logger
 
 	Workers     int           // concurrent rotations per kind of target; default 8
-	CallTimeout time.Duration // timeout for one call to a target; default 30 s
+	CallTimeout time.Duration // timeout for one call to a target; default 30 s; see also TimeLimited
 	BackoffMin  time.Duration // retry delay after the first failure; default 2 s
 	BackoffMax  time.Duration // maximum retry delay; default 15 min
 }
@@ -392,7 +392,7 @@ func (t *runner) callWithTimeout(
 	select {
 	case err := <-result: // the call did return after ctx was done; its error is more specific than ctx.Err()
 		return err
-	case <-time.After(limit / 10):
+	case <-time.After(min(limit, t.cfg.CallTimeout) / 10): // the end of a leadership term waits for this
 		return fmt.Errorf("the call has not returned: %w", ctx.Err())
 	}
 }

@@ -109,6 +109,16 @@ func (t *runner) verifyMAC(r *fsm.Rotation) error {
 // operation is one method of a target, or a sequence of them.
 type operation func(target.Target, context.Context, target.Attempt) error
 
+// maxMethodCalls is the length of the longest such sequence, which is in retire.
+const maxMethodCalls = 5
+
+// TimeLimited is implemented by a target whose calls have a timeout that users configure. The
+// engine extends Config.CallTimeout, so that the target's own timeout always expires first.
+type TimeLimited interface {
+	// TimeLimit returns the timeout of one method call with these options.
+	TimeLimit(config map[string]string) time.Duration
+}
+
 // callAndAdvance calls the target and, on success, commits the transition to the given state.
 func (t *runner) callAndAdvance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
 	step := stepAfter[r.Attempt.State]
@@ -140,6 +150,9 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 		}
 	}
 	limit := t.cfg.CallTimeout
+	if own, ok := kind.(TimeLimited); ok {
+		limit += maxMethodCalls * own.TimeLimit(a.Config)
+	}
 	if r.Attempt.State == fsm.RotationApplied && t.holdsOneValue(r) {
 		limit = min(limit, gapLimit)
 	}

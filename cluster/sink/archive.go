@@ -12,6 +12,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cluster/internal/stall"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -72,16 +73,21 @@ func newArchiver(s Settings, store objectStore) (Sender, error) {
 
 // Send ignores the batch and runs the store's self-test. For an archiver, Send is called only to
 // test the sink.
-func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.selfTest(ctx) }
+func (a *archiver) Send(ctx context.Context, _ Batch) error {
+	_, err := stall.Run(ctx, destination(a.sink), func(ctx context.Context) (any, error) { return nil, a.selfTest(ctx) })
+	return err
+}
 
 // Ship implements Shipper. It prunes old records only when there is no new object to store, so that
 // a pruning failure never delays archiving.
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
-	// Limit only the time without progress, because a large object can take hours on a slow link.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stall := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
-	defer stall.Stop()
+	next, err := stall.Run(ctx, destination(a.sink), func(ctx context.Context) (uint64, error) {
+		return a.ship(ctx, from, until)
+	})
+	return max(next, from), err
+}
+
+func (a *archiver) ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
 		// the object is in the replicated state, so an earlier attempt to record it succeeded
@@ -101,7 +107,7 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 	cl, _ := store.Cluster()
 	o := fsm.ArchiveObject{Sink: a.sink.ID, From: from, To: to, Name: audit.ObjectName(cluster.OriginOf(cl), from, to)}
 	o.Version, err = a.put(ctx, o.Name, func(w io.Writer) error {
-		out, signed := bufio.NewWriterSize(progressWriter{w, stall}, 64<<10), from
+		out, signed := bufio.NewWriterSize(io.MultiWriter(w, stall.Progress(ctx)), 64<<10), from
 		part := cluster.Export{From: from, To: to, WithStart: true, Signed: func(cp fsm.Checkpoint) bool {
 			signed = cp.Size
 			return ctx.Err() == nil
@@ -115,25 +121,10 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 		return out.Flush()
 	})
 	if err != nil {
-		return from, cmp.Or(context.Cause(ctx), err)
+		return from, err
 	}
 	a.measureAt, a.unrecorded = 0, &o
 	return a.commitObject(ctx)
-}
-
-const stallTimeout = 10 * time.Minute
-
-var errStalled = fmt.Errorf("the archive has accepted no data for %v", stallTimeout)
-
-// progressWriter restarts a timer of stallTimeout after each write.
-type progressWriter struct {
-	to    io.Writer
-	stall *time.Timer
-}
-
-func (w progressWriter) Write(p []byte) (int, error) {
-	defer w.stall.Reset(stallTimeout)
-	return w.to.Write(p)
 }
 
 // commitObject records the stored object a.unrecorded in the replicated state. It returns the same

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cluster/internal/stall"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -190,7 +192,7 @@ func (a *archiver) readBack(ctx context.Context, o fsm.ArchiveObject) error {
 		return err
 	}
 	defer r.Close()
-	report, err := audit.Verify(r, trust.InitialState())
+	report, err := audit.Verify(io.TeeReader(r, stall.Progress(ctx)), trust.InitialState())
 	if err != nil {
 		return err
 	}

@@ -31,8 +31,7 @@ const (
 
 const (
 	testTimeout = 25 * time.Second
-	// stopGrace is how long to wait for the workers when leadership ends. The wait is limited
-	// because a worker may be stuck in a write to a file server, which cannot be canceled.
+	// stopGrace is how long to wait for the workers when leadership ends.
 	stopGrace = 5 * time.Second
 	maxError  = 500 // maximum length in bytes of an error shown to users
 )

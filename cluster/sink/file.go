@@ -8,10 +8,14 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/hizo/hizo/cluster/internal/stall"
+	"github.com/hizo/hizo/fsm"
 )
 
 // NewFile returns a sender that writes to a file in a directory that the node's configuration
@@ -44,7 +48,17 @@ func NewFile(s Settings) (Sender, error) {
 	}
 	return &rotatedFile{
 		dir: dir, name: "hizo-audit-" + s.Sink.Name + ".jsonl", limit: int64(mib) << 20, keep: int(keep),
+		destination: destination(s.Sink),
 	}, nil
+}
+
+// destination names the files or objects of a sink for package stall. A sink that is moved to
+// another directory gets another name, so it does not wait for calls that hang in the old one.
+func destination(s fsm.Sink) string {
+	if dir := s.Options.Map()["directory"]; dir != "" {
+		return fmt.Sprintf("sink %s in %s", s.Name, filepath.Clean(dir))
+	}
+	return "sink " + s.Name
 }
 
 // onlyOptions returns the sink's options, or an error if the sink has an option that the `known`
@@ -66,10 +80,17 @@ type rotatedFile struct {
 	name  string
 	limit int64 // maximum size in bytes
 	keep  int
+
+	destination string // see the function of that name
 }
 
-// Send returns when the lines are on the disk.
-func (r *rotatedFile) Send(_ context.Context, b Batch) error {
+// Send returns nil when the lines are on the disk.
+func (r *rotatedFile) Send(ctx context.Context, b Batch) error {
+	_, err := stall.Run(ctx, r.destination, func(context.Context) (any, error) { return nil, r.write(b) })
+	return err
+}
+
+func (r *rotatedFile) write(b Batch) error {
 	root, err := r.dir.root()
 	if err != nil {
 		return err

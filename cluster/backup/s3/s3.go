@@ -24,6 +24,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/internal/stall"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport/outbound"
 )
@@ -166,7 +167,7 @@ func (b *Bucket) Create(ctx context.Context, name string) (backup.File, error) {
 	up := &upload{PipeWriter: w, cancel: cancel, done: make(chan error, 1)}
 	go func() {
 		_, err := c.PutObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, r, -1, minio.PutObjectOptions{
-			ContentType: "application/octet-stream", PartSize: partSize,
+			ContentType: "application/octet-stream", PartSize: partSize, Progress: stall.Progress(ctx),
 		})
 		err = b.describeError("put "+name, err)
 		if err != nil {

@@ -91,6 +91,7 @@ func (s *Scheduler) LastFailure() *Failure { return s.failure.Load() }
 
 // New returns a Scheduler. It returns an error if the schedule is not valid.
 func New(cfg Config) (*Scheduler, error) {
+	cfg.Destination = guarded{cfg.Destination}
 	s := &Scheduler{cfg: cfg, log: cfg.Logger, metrics: newMetrics(cfg.Metrics)}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)

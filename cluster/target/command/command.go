@@ -126,6 +126,14 @@ func (c *rotator) Check(config map[string]string) error {
 	return run.check()
 }
 
+// TimeLimit implements rotate.TimeLimited.
+func (c *rotator) TimeLimit(config map[string]string) time.Duration {
+	run, _, _ := c.read(config) // the call itself reports wrong options
+	return run.timeout()
+}
+
+func (c *Program) timeout() time.Duration { return cmp.Or(c.Timeout, 20*time.Second) }
+
 // check returns an error if anyone but the node's administrator could have modified the program.
 func (c *Program) check() error {
 	info, err := os.Stat(c.Path)
@@ -190,6 +198,8 @@ type input struct {
 // exitRejected is the exit code for a permanent failure (EX_DATAERR).
 const exitRejected = 65
 
+var errTimeout = errors.New("the program's own timeout has expired")
+
 func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error {
 	s := target.Step{Kind: "command", Name: name}
 	run, _, err := c.read(a.Config)
@@ -214,8 +224,8 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 		return err
 	}
 	defer clear(stdin)
-	timeout := cmp.Or(run.Timeout, 20*time.Second)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	timeout := run.timeout()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errTimeout)
 	defer cancel()
 	process, err := run.prepare(ctx, stdin)
 	if err != nil {
@@ -226,8 +236,11 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 	switch {
 	case err == nil:
 		return nil
-	case ctx.Err() != nil:
+	case errors.Is(context.Cause(ctx), errTimeout):
 		return s.Transient(ctx.Err(), "the command timed out after %v and was killed", timeout)
+	case ctx.Err() != nil:
+		return s.Transient(ctx.Err(), "the command was killed before its timeout of %v, because Hizo stopped waiting",
+			timeout)
 	case exited && exit.ExitCode() == exitRejected:
 		return s.Permanent("the command exited with code %d: rejected", exitRejected)
 	case exited && exit.ExitCode() >= 0:

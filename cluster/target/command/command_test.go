@@ -1,6 +1,7 @@
 package command_test
 
 import (
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -251,5 +252,15 @@ func TestCommandVerifiesTheCurrentValue(t *testing.T) {
 		false: "exit 65",
 	} {
 		targettest.VerifiesCurrent(t, newProgram(t, script, nil).Target, commandAttempt(), valid)
+	}
+}
+
+// A dry run, for example, waits less long than the program's timeout.
+func TestCommandIsStoppedBeforeItsTimeout(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	err := newProgram(t, `sleep 1000`, nil).Apply(ctx, commandAttempt())
+	if err == nil || !strings.Contains(err.Error(), "before its timeout of 10s") {
+		t.Errorf("got %v", err)
 	}
 }

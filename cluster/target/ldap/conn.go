@@ -124,6 +124,43 @@ func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 	return s, nil
 }
 
+// openServer opens a session on c.servers[i], and then calls probe unless it is nil. If option host
+// lists several servers, each has a time limit for this (see target.Step.VisitAll), so that a hung
+// server leaves time for the others. A server that exceeds the limit counts as down.
+func (c *call) openServer(ctx context.Context, i int, probe func(context.Context, *session) error) (*session, error) {
+	if err := c.hung[i]; err != nil {
+		return nil, err
+	}
+	var s *session
+	var limited context.Context
+	visit := func(ctx context.Context, _ int) (err error) {
+		limited = ctx
+		if s, err = c.open(ctx, c.servers[i]); err != nil || probe == nil {
+			return err
+		}
+		return probe(ctx, s)
+	}
+	var err error
+	if i < len(c.hosts) && len(c.hosts) > 1 {
+		err = c.VisitAll(ctx, c.servers[i:i+1], visit)[0]
+	} else {
+		err = visit(ctx, i)
+	}
+	if err == nil {
+		return s, nil
+	}
+	if limited.Err() != nil && ctx.Err() == nil {
+		err = target.Annotate(err, errDown, "")
+		if s == nil { // if only the probe hung, the server still accepts logins and must be verified
+			c.hung[i] = err
+		}
+	}
+	if s != nil {
+		s.close()
+	}
+	return nil, err
+}
+
 func (s *session) read(ctx context.Context) error {
 	found, err := s.conn.Search(&ldap.SearchRequest{
 		BaseDN: s.dn, Scope: ldap.ScopeBaseObject, Filter: "(objectClass=*)",
@@ -170,14 +207,16 @@ func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyReq
 func (c *call) primary(ctx context.Context) (*session, error) {
 	var why error
 	replicas := 0
-	for _, at := range c.hosts {
-		s, err := c.open(ctx, at)
-		if err == nil {
-			err = s.modifyIf(ctx, "(!(objectClass=*))", ldap.NewModifyRequest(c.dn, nil))
-			if err == nil || errors.Is(err, errChanged) {
-				return s, nil
+	for i := range c.hosts {
+		s, err := c.openServer(ctx, i, func(ctx context.Context, s *session) error {
+			err := s.modifyIf(ctx, "(!(objectClass=*))", ldap.NewModifyRequest(c.dn, nil))
+			if errors.Is(err, errChanged) {
+				return nil
 			}
-			s.close()
+			return err
+		})
+		if err == nil {
+			return s, nil
 		}
 		if errors.Is(err, errReplica) {
 			replicas++
@@ -195,8 +234,8 @@ func (c *call) primary(ctx context.Context) (*session, error) {
 // because replication updates them when they come back. At least one server in c.hosts must be up.
 func (c *call) forEachServer(ctx context.Context, f func(*session) error) error {
 	down := 0
-	for i, at := range c.servers {
-		s, err := c.open(ctx, at)
+	for i := range c.servers {
+		s, err := c.openServer(ctx, i, nil)
 		if err == nil {
 			err = f(s)
 			s.close()

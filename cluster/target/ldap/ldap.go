@@ -27,6 +27,7 @@ type call struct {
 	target.PasswordCall
 	hosts    []target.Address // servers in the "host" option, one of which is writable
 	servers  []target.Address // servers in the "host" option, followed by those in "verify_at"
+	hung     []error          // for each of servers, the error if it did not respond earlier in this call
 	startTLS bool
 	scheme   string
 
@@ -51,6 +52,7 @@ func readOptions(config map[string]string) (*call, error) {
 	}
 	c.hosts = o.Addresses("host", like)
 	c.servers = slices.Concat(c.hosts, o.Addresses("verify_at", like))
+	c.hung = make([]error, len(c.servers))
 	return c, o.Err()
 }
 
@@ -231,7 +233,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		return r
 	}
 	for i, at := range c.servers {
-		s, err := c.open(ctx, at)
+		s, err := c.openServer(ctx, i, nil)
 		if err == nil {
 			err = s.verifyOld(ctx)
 			s.close()

@@ -1,11 +1,14 @@
 package ldap_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/ldap"
@@ -139,4 +142,24 @@ func TestLDAPEntries(t *testing.T) {
 		a.Old = targettest.Login("CN=Rotator, o=test", servertest.LDAPPassword)
 		_ = targettest.DryRunAndStage(t, to, &a, "the administrator's own account")
 	})
+}
+
+// The kernel completes TCP handshakes for a frozen process (listen(2)). Such a server counts as down.
+func TestLDAPSkipsAFrozenHost(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartLDAP(t, false)
+	frozen, err := net.Listen("tcp", servertest.Host+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer frozen.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	if err := ldap.New().Verify(ctx, target.Attempt{
+		Config: targettest.With(db.Config(), "host", frozen.Addr().String()+","+db.HostPort()),
+		Admin:  targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword),
+		New:    targettest.Login(db.Account(t, "train", "", firstSSHA), "first-password"),
+	}); err != nil {
+		t.Error(err)
+	}
 }

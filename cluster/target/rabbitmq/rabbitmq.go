@@ -36,6 +36,7 @@ type call struct {
 
 	nodes []jsonapi.Client // one client for each address in hosts and verifyAt
 	node  jsonapi.Client   // client for the RabbitMQ node that currently receives the requests
+	hung  []bool           // for each of nodes, whether findHung has found that it does not respond
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -58,7 +59,7 @@ func (rotator) Check(config map[string]string) error {
 }
 
 // call runs f for one rotation step, and then closes the step's connections.
-func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
+func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
 	c, wrong := readOptions(a.Config)
 	if err := c.Begin("rabbitmq", name, a, wrong); err != nil {
 		return err
@@ -72,19 +73,41 @@ func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 		defer node.Close()
 		c.nodes = append(c.nodes, node)
 	}
+	c.findHung(ctx)
 	return f(c)
+}
+
+// findHung marks the nodes in option host that do not respond in time (see target.Step.VisitAll).
+// They count as down. If no node responds in time, they may all be slow, so none is marked.
+func (c *call) findHung(ctx context.Context) {
+	c.hung = make([]bool, len(c.nodes))
+	if len(c.hosts) < 2 {
+		return
+	}
+	errs := c.VisitAll(ctx, c.hosts, func(ctx context.Context, i int) error {
+		_, err := c.nodes[i].Send(ctx, http.MethodHead, "/", nil, nil) // any status will do
+		c.hung[i] = ctx.Err() != nil
+		return err
+	})
+	if !slices.Contains(errs, nil) {
+		clear(c.hung)
+	}
 }
 
 // withAdmin runs f as the administrator on the first reachable node. One node is enough, because
 // all nodes of a RabbitMQ cluster share their users.
 func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
-	return m.call(name, a, func(c *call) (err error) {
+	return m.call(ctx, name, a, func(c *call) (err error) {
 		admin := target.AdminLogin(a.Admin)
 		if !admin.IsSet() {
 			return c.Permanent(
 				"set option admin to a secret with the fields username and password, of a user with the tag administrator")
 		}
-		for _, c.node = range c.nodes {
+		for i, node := range c.nodes {
+			if c.hung[i] {
+				continue
+			}
+			c.node = node
 			if _, err = c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", admin.Username, nil); err == nil {
 				return f(c)
 			}
@@ -98,6 +121,9 @@ func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f
 func (c *call) forEachServer(ctx context.Context, f func() error) (err error) {
 	done := false
 	for i, node := range c.nodes {
+		if c.hung[i] {
+			continue
+		}
 		c.node = node
 		if err = f(); err != nil && !c.canSkip(ctx, i) {
 			return err
@@ -161,13 +187,13 @@ func (m rotator) Apply(ctx context.Context, a target.Attempt) error {
 }
 
 func (m rotator) Verify(ctx context.Context, a target.Attempt) error {
-	return m.call("verify", a, func(c *call) error {
+	return m.call(ctx, "verify", a, func(c *call) error {
 		return target.PermanentIfRejected(c.forEachServer(ctx, func() error { return c.VerifyLogin(ctx, a.New) }))
 	})
 }
 
 func (m rotator) Retire(ctx context.Context, a target.Attempt) error {
-	return m.call("retire", a, func(c *call) error {
+	return m.call(ctx, "retire", a, func(c *call) error {
 		return c.forEachServer(ctx, func() error { return c.Retire(ctx) })
 	})
 }
@@ -185,7 +211,7 @@ func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 			return err
 		}
 		for i, node := range c.nodes {
-			if c.node = node; c.canSkip(ctx, i) {
+			if c.node = node; c.hung[i] || c.canSkip(ctx, i) {
 				r.Add(target.Warning, "%s takes no connections, so a rotation would skip it", node.Base.Host)
 			} else if a.Old != nil {
 				r.Check(c.VerifyLogin(ctx, a.Old), "%s accepts the current password", c.node.Base.Host)

@@ -91,6 +91,12 @@ func (w rotator) Check(config map[string]string) error {
 	return w.guard.CheckURL(c.url)
 }
 
+// TimeLimit implements rotate.TimeLimited.
+func (rotator) TimeLimit(config map[string]string) time.Duration {
+	c, _ := readOptions(config) // the call itself reports wrong options
+	return c.timeout
+}
+
 func (w rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	switch c, err := readOptions(a.Config); {
 	case err != nil:

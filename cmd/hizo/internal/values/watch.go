@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // watchSecrets is the maximum number of secrets in one watch.
@@ -66,6 +67,11 @@ func (c *Cluster) Await(ctx context.Context) error {
 			return nil
 		case t := <-changes:
 			switch {
+			case client.IsReason(t.err, hizov1.ReasonDiskFull):
+				// With full disks no watch can be opened, but versions can still be destroyed. Only
+				// a fetch finds that out.
+				c.stopWatching()
+				return nil
 			case t.err != nil:
 				c.stopWatching()
 				return t.err
@@ -95,15 +101,23 @@ func (c *Cluster) open(secrets []string) *stream {
 	return s
 }
 
-// read forwards the changes of one watch. If the watch fails, the error is the last item.
+// read forwards the changes of one watch. If the watch fails, or cannot be reopened because the
+// disks are full, it forwards the error.
 func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.WatchConfig) {
-	for change, err := range cluster.Watch(ctx, cfg) {
+	forward := func(change client.Change, err error) bool {
 		select {
 		case s.changes <- watchEvent{change, cfg.Pipeline, cfg.Secrets, err}:
+			return true
 		case <-ctx.Done():
-			return
+			return false
 		}
 	}
+	cfg.Retry = func(err error) {
+		if client.IsReason(err, hizov1.ReasonDiskFull) {
+			forward(client.Change{}, err)
+		}
+	}
+	cluster.Watch(ctx, cfg)(forward)
 }
 
 // affectsValues reports whether the values may differ after a change.

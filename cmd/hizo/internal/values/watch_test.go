@@ -9,10 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/fsm"
 )
 
 func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
@@ -119,6 +122,68 @@ func TestRejectionOutlivesAFailingTokenSource(t *testing.T) {
 		}
 		if !broken.Load() || !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("%v: the watch ended with %v", failure, err)
+		}
+	}
+}
+
+// fullDisks is a node that commits nothing for one principal, once that is set.
+type fullDisks struct {
+	api.Node
+	principal *atomic.Value
+}
+
+func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if n.principal.Load() == cmd.Principal {
+		return fsm.Result{}, cluster.ErrDiskFull
+	}
+	return n.Node.Propose(ctx, cmd)
+}
+
+// With full disks no watch can be opened or reopened. A job still learns that its value is gone.
+func TestDestroyedWhileNoWatchOpens(t *testing.T) {
+	var rejected atomic.Value
+	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return fullDisks{n, &rejected} }}
+	opts.Nodes = 1
+	c := apitest.Start(t, opts)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	cl, err := client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, Timeout: time.Second,
+		Token: func(context.Context) (string, error) { return train.Token, nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cl.Close()
+	want, _ := values.ParseWant("PW", "hizo://ml/db#password")
+	sources := map[string]*values.Cluster{"opened": nil, "reopened": nil}
+	for name := range sources {
+		sources[name] = values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}}, cl, t.Logf)
+		defer sources[name].Close(ctx)
+		if _, err := sources[name].Fetch(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Await("the start of the watch", func() bool { return sources["reopened"].Await(ctx) == nil })
+	rejected.Store(train.Principal)
+	c.Restart(c.Leader())
+	c.AwaitReady()
+	if _, err := c.Engineer.Secrets().Destroy(ctx,
+		&hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db", Versions: []uint32{1}}); err != nil {
+		t.Fatal(err)
+	}
+	for name, src := range sources {
+		ctx, stop := context.WithCancel(ctx)
+		denied := false
+		for set := range values.Follow(ctx, src, false, t.Logf) {
+			denied = client.IsReason(set.Denied, hizov1.ReasonDestroyed)
+			stop()
+		}
+		if stop(); !denied {
+			t.Errorf("the watch is %s: the value stays in use", name)
 		}
 	}
 }

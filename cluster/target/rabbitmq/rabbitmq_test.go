@@ -1,0 +1,35 @@
+package rabbitmq_test
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/rabbitmq"
+	"github.com/hizo/hizo/cluster/target/targettest"
+)
+
+// The kernel completes TCP handshakes for a frozen process (listen(2)). Such a node counts as down.
+// The tests with real nodes are in package rotate.
+func TestFrozenHostIsSkipped(t *testing.T) {
+	frozen, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer frozen.Close()
+	healthy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"name":"a"}`)
+	}))
+	defer healthy.Close()
+	if err := rabbitmq.New().Verify(t.Context(), target.Attempt{
+		Config: map[string]string{
+			"host": frozen.Addr().String() + "," + healthy.Listener.Addr().String(), "tls": "disable", "accounts": "a,b",
+		},
+		New: targettest.Login("a", "password"),
+	}); err != nil {
+		t.Error(err)
+	}
+}
