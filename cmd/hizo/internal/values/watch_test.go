@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -143,15 +145,22 @@ func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	var rejected atomic.Value
 	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return fullDisks{n, &rejected} }}
-	opts.Nodes = 1
-	c := apitest.Start(t, opts)
+	c := apitest.StartAny(t, opts)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
 	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	var conns sync.Map
 	cl, err := client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, Timeout: time.Second,
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err == nil {
+				conns.Store(conn, nil)
+			}
+			return conn, err
+		},
 		Token: func(context.Context) (string, error) { return train.Token, nil },
 	})
 	if err != nil {
@@ -169,8 +178,9 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	}
 	c.Await("the start of the watch", func() bool { return sources["reopened"].Await(ctx) == nil })
 	rejected.Store(train.Principal)
-	c.Restart(c.Leader())
-	c.AwaitReady()
+	for conn := range conns.Range {
+		_ = conn.(net.Conn).Close()
+	}
 	if _, err := c.Engineer.Secrets().Destroy(ctx,
 		&hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db", Versions: []uint32{1}}); err != nil {
 		t.Fatal(err)
