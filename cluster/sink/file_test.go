@@ -18,7 +18,8 @@ func TestHungDirectory(t *testing.T) {
 	for _, archive := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			in := func(dir string) fsm.Sink {
-				s := fsm.Sink{Name: "siem", Kind: "file", Options: fsm.NewTargetOptions(map[string]string{"directory": dir})}
+				options := fsm.NewTargetOptions(map[string]string{"directory": dir})
+				s := fsm.Sink{Name: "siem", Kind: "file", Options: options}
 				if archive {
 					s.Archive, s.LockFor = true, 1
 				}

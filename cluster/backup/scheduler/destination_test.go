@@ -69,7 +69,8 @@ func TestHungDestination(t *testing.T) {
 				t.Fatal(err)
 			}
 			for range 2 {
-				if err := useAll(t.Context(), s.cfg.Destination); !errors.Is(err, stall.ErrStalled) || len(blocked) != 1 {
+				err := useAll(t.Context(), s.cfg.Destination)
+				if !errors.Is(err, stall.ErrStalled) || len(blocked) != 1 {
 					t.Errorf("%s: %v, with %d blocked calls", hung, err, len(blocked))
 				}
 			}

@@ -144,7 +144,7 @@ func TestLDAPEntries(t *testing.T) {
 	})
 }
 
-// The kernel completes TCP handshakes for a frozen process (listen(2)). Such a server counts as down.
+// The kernel completes TCP handshakes for a frozen process (listen(2)). It counts as down.
 func TestLDAPSkipsAFrozenHost(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartLDAP(t, false)

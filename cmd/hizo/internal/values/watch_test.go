@@ -141,6 +141,13 @@ func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	return n.Node.Propose(ctx, cmd)
 }
 
+func (n fullDisks) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if n.principal.Load() == cmd.Principal {
+		return fsm.Result{}, cluster.ErrDiskFull
+	}
+	return n.Node.ForwardRecord(ctx, cmd)
+}
+
 // With full disks no watch can be opened or reopened. A job still learns that its value is gone.
 func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	var rejected atomic.Value
@@ -168,6 +175,7 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	}
 	defer cl.Close()
 	want, _ := values.ParseWant("PW", "hizo://ml/db#password")
+	want.Ref.Version = 1 // with a pinned version, Await returns at the start of each of the two watches
 	sources := map[string]*values.Cluster{"opened": nil, "reopened": nil}
 	for name := range sources {
 		sources[name] = values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}}, cl, t.Logf)
@@ -176,7 +184,9 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.Await("the start of the watch", func() bool { return sources["reopened"].Await(ctx) == nil })
+	for range 2 {
+		c.Await("the start of a watch", func() bool { return sources["reopened"].Await(ctx) == nil })
+	}
 	rejected.Store(train.Principal)
 	for conn := range conns.Range {
 		_ = conn.(net.Conn).Close()
