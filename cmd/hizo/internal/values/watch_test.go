@@ -4,15 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/fsm"
 )
 
 func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
@@ -119,6 +124,86 @@ func TestRejectionOutlivesAFailingTokenSource(t *testing.T) {
 		}
 		if !broken.Load() || !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("%v: the watch ended with %v", failure, err)
+		}
+	}
+}
+
+// fullDisks is a node that commits nothing for one principal, once that is set.
+type fullDisks struct {
+	api.Node
+	principal *atomic.Value
+}
+
+func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if n.principal.Load() == cmd.Principal {
+		return fsm.Result{}, cluster.ErrDiskFull
+	}
+	return n.Node.Propose(ctx, cmd)
+}
+
+func (n fullDisks) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if n.principal.Load() == cmd.Principal {
+		return fsm.Result{}, cluster.ErrDiskFull
+	}
+	return n.Node.ForwardRecord(ctx, cmd)
+}
+
+// With full disks no watch can be opened or reopened. A job still learns that its value is gone.
+func TestDestroyedWhileNoWatchOpens(t *testing.T) {
+	var rejected atomic.Value
+	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return fullDisks{n, &rejected} }}
+	c := apitest.StartAny(t, opts)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	var conns sync.Map
+	cl, err := client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, Timeout: time.Second,
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err == nil {
+				conns.Store(conn, nil)
+			}
+			return conn, err
+		},
+		Token: func(context.Context) (string, error) { return train.Token, nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cl.Close()
+	want, _ := values.ParseWant("PW", "hizo://ml/db#password")
+	want.Ref.Version = 1 // with a pinned version, Await returns at the start of each of the two watches
+	sources := map[string]*values.Cluster{"opened": nil, "reopened": nil}
+	for name := range sources {
+		sources[name] = values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}}, cl, t.Logf)
+		defer sources[name].Close(ctx)
+		if _, err := sources[name].Fetch(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 2 {
+		c.Await("the start of a watch", func() bool { return sources["reopened"].Await(ctx) == nil })
+	}
+	rejected.Store(train.Principal)
+	for conn := range conns.Range {
+		_ = conn.(net.Conn).Close()
+	}
+	if _, err := c.Engineer.Secrets().Destroy(ctx,
+		&hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db", Versions: []uint32{1}}); err != nil {
+		t.Fatal(err)
+	}
+	for name, src := range sources {
+		ctx, stop := context.WithCancel(ctx)
+		denied := false
+		for set := range values.Follow(ctx, src, false, t.Logf) {
+			denied = client.IsReason(set.Denied, hizov1.ReasonDestroyed)
+			stop()
+		}
+		if stop(); !denied {
+			t.Errorf("the watch is %s: the value stays in use", name)
 		}
 	}
 }
