@@ -29,7 +29,7 @@ func TestReportTakesMediansAndRatiosOfTheSameRound(t *testing.T) {
 
 func TestMeasureFailsOnOneFailedRequest(t *testing.T) {
 	broken := errors.New("rejected")
-	_, err := measure(t.Context(), 4, 50*time.Millisecond, func(_ context.Context, client, i int) error {
+	_, err := measure(t.Context(), 4, time.Hour, func(_ context.Context, client, i int) error { // until the failure
 		if client == 2 && i == 10 {
 			return broken
 		}
