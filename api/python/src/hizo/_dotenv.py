@@ -29,7 +29,12 @@ _TOKEN = re.compile(
     rf"\$\{{(?P<braced>{_NAME})(?:(?P<operator>:?[-+?])|(?=\}}))|\$(?P<bare>{_NAME})|\$\$(?!\{{)|\\.|[^$\\]+|.", re.DOTALL
 )
 _ESCAPES = dict(zip('abfnrtv$"\\', '\a\b\f\n\r\t\v$"\\', strict=True))
-_SET_BY_BASH = re.compile("_|E?UID|PPID|GROUPS|S?RANDOM|SECONDS|LINENO|SHELLOPTS|BASHOPTS")
+_SET_BY_BASH = re.compile(
+    "_|E?UID|PPID|GROUPS|S?RANDOM|SECONDS|LINENO|SHELLOPTS|BASH(OPTS|PID)|EPOCH(SECONDS|REALTIME)|HISTCMD|DIRSTACK|PIPESTATUS"
+)
+_DEFAULT_IN_BASH = re.compile(
+    "BASH(_.*)?|COMP_WORDBREAKS|HOSTNAME|(HOST|MACH|OS)TYPE|IFS|OPT(ERR|IND)|PATH|PS4|PWD|SHELL|SHLVL|TERM"
+)
 _REFERENCE = re.compile("hizo(?:-lease|-connect)?://|^hizo:v1:")
 _UNRESOLVED = "\0unresolved"  # the value of a reference or an encrypted variable that was not fetched
 
@@ -43,6 +48,7 @@ _ESCAPE = "python-dotenv, Docker Compose and bash differ on a backslash, quote o
 _DOLLAR = "a '$' is kept as text, but python-dotenv, Docker Compose or bash expands it"
 _SINGLE = "${…} in single quotes is kept as text, but python-dotenv expands it"
 _FORM = "a variable is expanded, but python-dotenv, Docker Compose and bash differ on this form"
+_BASH = "the value uses a variable that bash sets itself, so bash reads it differently"
 _UNSET = "the value uses a variable that is not set, which expands to nothing"
 _SHADOW = (
     "the value uses a variable from an earlier line, "
@@ -70,8 +76,10 @@ _FOREIGN_VALUES = {
     r"ref\+[a-z0-9]+://": "vals flatten -f FILE",
     r"^(ENC\[(PKCS7|GPG|KMS),|ENC\([\w+/=]{16,}\)$|\{cipher\}|\$ANSIBLE_VAULT;|-----BEGIN (AGE ENCRYPTED|PGP MESSAGE))": "",
     r"^(YWdlLWVuY3J5cHRpb24ub3Jn|v1:[\w+/]{16}:[\w+/]{22}|vault:v\d+:[\w+/]{22}|@Microsoft\.KeyVault\()": "",
-    r"^((\$\{)?(sm|berglas)://|(>>)?vault:[\w/.-]+#\w|(keeper|pass)://[^/]+/)": "",
+    r"^((\$\{)?(sm|berglas)://|(>>)?(vault|bao):[\w/.-]+#\w|(keeper|pass)://[^/]+/)": "",
     r"\{\{resolve:(secretsmanager|ssm|ssm-secure):|<path:[^>#]+#[^>]+>": "",
+    r"^(U2FsdGVkX1[\w+/]{12}|AQICAH[\w+/]{22})|\{\{\s*secrets/[^/}]+/[^}]+\}\}": "",
+    r"^arn:aws[\w-]*:secretsmanager:[\w-]*:\d*:secret(:[^:]*){4}$": "",
 }
 
 # These variables decide which code runs. The list is that of ReservedVariable in api/name.
@@ -228,7 +236,7 @@ class Parser:
     def _lookup(self, name: str) -> str | None:
         outer = self._env.get(name.upper() if os.name == "nt" else name)
         value = self.variables.get(name, outer)
-        self._warn(_FORM, _SET_BY_BASH.fullmatch(name))
+        self._warn(_BASH, _SET_BY_BASH.fullmatch(name) or (value is None and _DEFAULT_IN_BASH.fullmatch(name)))
         self._warn(_SHADOW, outer not in (None, value))
         return value
 

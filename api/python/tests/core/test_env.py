@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import subprocess
 import sys
 import warnings
 
@@ -129,6 +130,33 @@ def test_files_mean_what_they_mean_elsewhere(tmp_path, monkeypatch):
 def test_encrypted_files_of_other_tools_are_rejected(file):
     with pytest.raises(hizo.Invalid, match="hizo secret import"):
         hizo.load_env(INTERNAL / "secretfile/testdata/encrypted" / file)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "U2FsdGVkX1" + "Ab3/" * 9,
+        "AQICAH" + "Ab3/" * 9,
+        "{{secrets/scope/key}}",
+        "bao:secret/data/db#password",
+        "arn:aws:secretsmanager:us-east-1:1:secret:db:pw::",
+    ],
+)
+def test_ciphertext_and_references_of_other_tools_are_rejected(tmp_path, value):
+    """The samples follow the manuals of OpenSSL, AWS KMS, Databricks, Bank-Vaults and Amazon ECS."""
+    (tmp_path / ".env").write_text(f"A={value}")
+    with pytest.raises(hizo.Invalid, match="another tool"):
+        hizo.load_env(tmp_path / ".env")
+
+
+def test_variables_of_bash_cause_warnings(tmp_path, monkeypatch):
+    """bash 5.2 sets variables such as HOSTNAME itself, so ${HOSTNAME:-x} is "x" only in other programs."""
+    names = subprocess.check_output(["bash", "--norc", "-c", ":; compgen -v"], env={}, stdin=subprocess.DEVNULL, text=True)
+    monkeypatch.setattr(os, "environ", {})
+    for name in names.split():
+        (tmp_path / ".env").write_text(f"A=${{{name}:-x}}")
+        with pytest.warns(UserWarning, match="bash sets"):
+            hizo.Client().load_env(tmp_path / ".env")
 
 
 def test_reserved_names_are_those_of_hizo_run(tmp_path):

@@ -150,6 +150,7 @@ const (
 	warnSingle warning = "${…} in single quotes is kept as text, but python-dotenv expands it"
 	warnForm   warning = "a variable is expanded, but python-dotenv, Docker Compose and bash differ on this form: " +
 		"write ${NAME}, or use single quotes for text"
+	warnBash   warning = "the value uses a variable that bash sets itself, so bash reads it differently"
 	warnUnset  warning = "the value uses a variable that is not set, which expands to nothing"
 	warnShadow warning = "the value uses a variable from an earlier line, " +
 		"but python-dotenv and Docker Compose would use the different one in the environment"
@@ -271,10 +272,22 @@ func (p *parser) statement() string {
 // setByBash reports whether bash maintains a variable itself, whatever a file assigns to it.
 func setByBash(name string) bool {
 	switch name {
-	case "_", "UID", "EUID", "PPID", "GROUPS", "RANDOM", "SRANDOM", "SECONDS", "LINENO", "SHELLOPTS", "BASHOPTS":
+	case "_", "UID", "EUID", "PPID", "GROUPS", "RANDOM", "SRANDOM", "SECONDS", "LINENO", "SHELLOPTS", "BASHOPTS",
+		"BASHPID", "EPOCHSECONDS", "EPOCHREALTIME", "HISTCMD", "DIRSTACK", "PIPESTATUS":
 		return true
 	}
 	return false
+}
+
+// defaultInBash reports whether bash gives a variable a value if nothing else sets it ("Shell
+// Variables" in its manual).
+func defaultInBash(name string) bool {
+	switch name {
+	case "BASH", "COMP_WORDBREAKS", "HOSTNAME", "HOSTTYPE", "IFS", "MACHTYPE", "OPTERR", "OPTIND", "OSTYPE", "PATH",
+		"PS4", "PWD", "SHELL", "SHLVL", "TERM":
+		return true
+	}
+	return strings.HasPrefix(name, "BASH_")
 }
 
 // unquoted reads a value up to a comment or the end of the line. A '#' starts a comment only after

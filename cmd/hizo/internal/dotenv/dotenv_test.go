@@ -2,6 +2,7 @@ package dotenv_test
 
 import (
 	"errors"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -100,6 +101,24 @@ func TestValuesWhereProgramsDiffer(t *testing.T) {
 			!strings.Contains(strings.Join(got.Messages, ""), c.warning) {
 			t.Errorf("%s: got %q, want %q and a warning with %q", c.file, got, c.value, c.warning)
 		}
+	}
+}
+
+// bash 5.2 sets variables such as HOSTNAME itself, so ${HOSTNAME:-x} is "x" only in other programs.
+func TestVariablesOfBashCauseWarnings(t *testing.T) {
+	bash := exec.Command("bash", "--norc", "-c", ":; compgen -v")
+	bash.Env = []string{}
+	names, err := bash.Output()
+	if err != nil {
+		t.Skipf("needs bash: %v", err)
+	}
+	for name := range strings.FieldsSeq(string(names)) {
+		if got := readInGo("A=${" + name + ":-x}"); len(got.Messages) == 0 {
+			t.Errorf("no warning for %s", name)
+		}
+	}
+	if got := readInGo("HOSTNAME=a\nA=${HOSTNAME:-x}"); len(got.Messages) > 0 {
+		t.Errorf("needless warning %q", got.Messages)
 	}
 }
 

@@ -25,8 +25,8 @@ func (p *parser) substitute(name, value string) {
 func (p *parser) lookup(name string) (string, bool) {
 	outer, inherited := p.env[name]
 	value, own := p.set[name]
-	if setByBash(name) {
-		p.warn(warnForm)
+	if setByBash(name) || !own && !inherited && defaultInBash(name) {
+		p.warn(warnBash)
 	}
 	if !own {
 		return outer, inherited

@@ -28,6 +28,8 @@ type foreign struct {
 	command string
 }
 
+const pulumiCommand = "pulumi config --show-secrets --json"
+
 // The patterns are compiled on first use, to keep the start of hizo fast.
 var (
 	// foreignFiles match the text of a file.
@@ -40,6 +42,8 @@ var (
 			{"GPG", re(`\A\s*-----BEGIN PGP MESSAGE`), "gpg -d FILE"},
 			{"OpenSSL", re(`\ASalted__`), "openssl enc -d -aes-256-cbc -pbkdf2 -in FILE"},
 			{"OpenSSL", re(`\AU2FsdGVkX1`), "openssl enc -d -a -aes-256-cbc -pbkdf2 -in FILE"},
+			// Without its key, the ciphertext of Pulumi Cloud looks like an icon file in base64.
+			{"Pulumi", re(`(?m)^[^#=\n]*\bsecure"?:\s*["']?AAABA[\w+/]{22}`), pulumiCommand},
 			{"Rails", re(`\A[\w+/=]+--[\w+/]{16}--[\w+/]{22}==\s*\z`), "bin/rails encrypted:show FILE"},
 			{
 				"dotenv-vault", re(`(?m)^DOTENV_VAULT(="?vlt_|_\w+="?[\w+/]{38})`),
@@ -59,16 +63,25 @@ var (
 			{"ciphertext of Ansible Vault", re(`^\$ANSIBLE_VAULT;`), ""},
 			{"ciphertext of age", re(`^(-----BEGIN AGE ENCRYPTED|YWdlLWVuY3J5cHRpb24ub3Jn)`), ""},
 			{"ciphertext of GPG", re(`^-----BEGIN PGP MESSAGE`), ""},
-			{"ciphertext of Pulumi", re(`^v1:[\w+/]{16}:[\w+/]{22}`), "pulumi config --show-secrets --json"},
+			{"ciphertext of Pulumi", re(`^v1:[\w+/]{16}:[\w+/]{22}`), pulumiCommand},
+			{"ciphertext of OpenSSL or CryptoJS", re(`^U2FsdGVkX1[\w+/]{12}`), ""},
+			{"ciphertext of AWS KMS", re(`^AQICAH[\w+/]{22}`), ""},
 			{"ciphertext of Vault", re(`^vault:v\d+:[\w+/]{22}`), ""},
 			{"a 1Password reference", re(`(^|[\s{(="'])op://[^/]+/`), "op inject -i FILE"},
 			{"a vals reference", re(`ref\+[a-z0-9]+://`), "vals flatten -f FILE"},
 			{"an Azure Key Vault reference", re(`^@Microsoft\.KeyVault\(`), ""},
 			{"an AWS reference", re(`\{\{resolve:(secretsmanager|ssm|ssm-secure):`), ""},
+			// The ARN alone is a value. Amazon ECS appends :KEY:STAGE:VERSION to make a reference.
+			{"an AWS reference", re(`^arn:aws[\w-]*:secretsmanager:[\w-]*:\d*:secret(:[^:]*){4}$`), ""},
+			{"a Databricks reference", re(`\{\{\s*secrets/[^/}]+/[^}]+\}\}`), ""},
 			{"a Google Secret Manager reference", re(`^(\$\{)?(sm|berglas)://`), ""},
-			{"a Vault reference", re(`^(>>)?vault:[\w/.-]+#\w|<path:[^>#]+#[^>]+>`), ""},
+			{"a Vault reference", re(`^(>>)?(vault|bao):[\w/.-]+#\w|<path:[^>#]+#[^>]+>`), ""},
 			{"a Keeper or Proton Pass reference", re(`^(keeper|pass)://[^/]+/`), ""},
 		}
+	})
+	// placeholder matches text that a template engine would replace, but that can also be a value.
+	placeholder = sync.OnceValue(func() *regexp.Regexp {
+		return regexp.MustCompile(`\$\{.+\}|\{\{.+\}\}|<%=.+%>|^(<[\w-]+>|\[secret\])$`)
 	})
 	sopsMAC = sync.OnceValue(func() *regexp.Regexp {
 		return regexp.MustCompile(`(sops_mac|\bmac)"?\s*[:=]\s*"?ENC\[AES256_GCM,`)
@@ -91,12 +104,47 @@ func (src Source) CheckFile(text []byte) error {
 		return fmt.Errorf("the file has values that are encrypted with Ansible Vault: show each with "+
 			"`ansible localhost -e @%s -m debug -a var=NAME`, and store it with `hizo secret set`", src.word())
 	}
+	if string(member(text, "IsEncrypted")) == "true" && has(text, "Values") {
+		return src.reject("the file is encrypted with Azure Functions Core Tools",
+			"func settings decrypt && jq .Values FILE")
+	}
 	// A binary OpenPGP message begins with a packet of type 1 or 3 (RFC 9580, sections 4.2 and
 	// 10.3).
 	if !utf8.Valid(text) && strings.IndexByte("\x84\x85\x8c\xc1\xc3", text[0]) >= 0 {
 		return src.reject("the file is encrypted with GPG", "gpg -d FILE")
 	}
 	return nil
+}
+
+// checkEnvelope returns an error if a JSON document is a service's response that Hizo does not
+// unwrap. The error names the command that imports the values.
+func (src Source) checkEnvelope(doc []byte) error {
+	if has(doc, "request_id", "lease_duration", "data") {
+		doc = member(doc, "data")
+	}
+	var what, command string
+	var parameters []json.RawMessage
+	switch {
+	case has(doc, "accessor", "creation_ttl", "policies"), has(doc, "current_version", "oldest_version", "versions"),
+		has(doc, "created_time", "deletion_time", "destroyed", "version"):
+		what, command = "Vault's description of a token or secret", "vault kv get -format=json MOUNT/PATH"
+	case has(member(doc, "Parameter"), "Name", "Type", "Value"):
+		what = "a response of AWS Systems Manager"
+		command = "aws ssm get-parameter --name NAME --with-decryption --query '{value: Parameter.Value}' --output json"
+	case json.Unmarshal(member(doc, "Parameters"), &parameters) == nil && len(parameters) > 0 &&
+		has(parameters[0], "Name", "Type", "Value"):
+		what = "a response of AWS Systems Manager"
+		command = "aws ssm get-parameters-by-path --path PATH --with-decryption --output json | " +
+			`jq '.Parameters | map({(.Name | split("/")[-1]): .Value}) | add'`
+	case has(doc, "name") && has(member(doc, "payload"), "data"):
+		what = "a response of Google Secret Manager" // gcloud prints URL-safe base64
+		command = `jq '{value: {"$base64": (.payload.data | gsub("-"; "+") | gsub("_"; "/"))}}' FILE`
+	case has(doc, "id", "value") && has(member(doc, "attributes"), "enabled"):
+		what, command = "a response of Azure Key Vault", "jq '{value}' FILE"
+	default:
+		return nil
+	}
+	return src.reject("the file is "+what+" (--from json stores it as it is)", command)
 }
 
 // sopsCommand returns the command that decrypts a SOPS file. SOPS takes the format from the file's
@@ -135,12 +183,16 @@ func (src Source) CheckValue(field, value string) error {
 
 // checkSecret checks all values of a secret, including the strings inside JSON values. It also
 // rejects Hizo's own references and encrypted variables, which are not resolved once they are
-// stored.
-func (src Source) checkSecret(s Secret) error {
+// stored. It returns warnings about values that are probably not the intended ones.
+func (src Source) checkSecret(s Secret) (warnings []string, _ error) {
 	for _, field := range s.Names() {
 		var value any = string(s.Fields[field])
 		if slices.Contains(s.JSON, field) {
 			_ = json.Unmarshal(s.Fields[field], &value) // null is stored as an empty value, and stays text
+		}
+		switch value.(type) {
+		case []any, map[string]any:
+			warnings = append(warnings, field+" is nested, and is stored as one field of JSON text")
 		}
 		for todo := []any{value}; len(todo) > 0; todo = todo[1:] {
 			switch v := todo[0].(type) {
@@ -150,17 +202,20 @@ func (src Source) checkSecret(s Secret) error {
 				todo = slices.AppendSeq(todo, maps.Values(v))
 			case string:
 				if name.HasReference(v) || encryptedvar.Is(v) {
-					return fmt.Errorf("%s holds a Hizo reference or encrypted variable, not a value: "+
+					return nil, fmt.Errorf("%s holds a Hizo reference or encrypted variable, not a value: "+
 						"use the file with `hizo run --env-file %s -- COMMAND`, or remove this field",
 						field, src.word())
 				}
 				if err := src.CheckValue(field, v); err != nil {
-					return err
+					return nil, err
+				}
+				if placeholder().MatchString(v) {
+					warnings = append(warnings, field+" looks like a placeholder, and is stored as it is written")
 				}
 			}
 		}
 	}
-	return nil
+	return slices.Compact(warnings), nil
 }
 
 // reject returns the error for a file that lacks the real values. The command prints them, or is

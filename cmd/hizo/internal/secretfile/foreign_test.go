@@ -100,6 +100,11 @@ func TestReferencesAreRejected(t *testing.T) {
 		"<path:secret/data/db#password>":                      "Vault reference",
 		"vault:v1:" + random:                                  "ciphertext of Vault",
 		"v1:" + random[:16] + ":" + random:                    "Pulumi",
+		"bao:secret/data/db#password":                         "Vault reference",
+		"U2FsdGVkX1" + random:                                 "OpenSSL",
+		"AQICAH" + random:                                     "AWS KMS",
+		"{{secrets/scope/key}}":                               "Databricks",
+		"arn:aws:secretsmanager:us-east-1:1:secret:db:pw::":   "AWS",
 		"keeper://uid/field/password":                         "Keeper",
 		"ENC[PKCS7," + random + "]":                           "eyaml",
 		"ENC(" + random + ")":                                 "Jasypt",
@@ -126,6 +131,8 @@ func TestReferencesAreRejected(t *testing.T) {
 		object + "SecretProviderClass\nspec: {secretObjects: [secretName: made]}": "kubectl get secret made",
 		object + "Secret\ndata: {A: eA==}\n---\n" + object + "OnePasswordItem":    "kubectl get secret db",
 		"# development\nDOTENV_VAULT_DEVELOPMENT=\"" + random + "\"\n":            "dotenv-vault decrypt",
+		"config:\n  app:pw:\n    secure: AAABA" + random:                          "`pulumi config --show-secrets",
+		`{"IsEncrypted":true,"Values":{"A":"x"}}`:                                 "`func settings decrypt",
 		random + "--" + random[:16] + "--" + random[:22] + "==":                   "rails",
 	} {
 		rejected(t, "file", []byte(text), want)
@@ -134,9 +141,60 @@ func TestReferencesAreRejected(t *testing.T) {
 
 func TestValuesThatResembleReferencesAreAccepted(t *testing.T) {
 	const text = "# OLD=op://dev/db/password\nA=shop://a/b\nB=encrypted:yes\nC=vault:8200\nD=ENC(x)\nE=wasm://a\n" +
-		"F=arn:aws:secretsmanager:us-east-1:1:secret:db\nG=v1:a:b\nDOTENV_VAULT_PATH=/x\nH=!vault\n"
+		"F=arn:aws:secretsmanager:us-east-1:1:secret:db\nG=v1:a:b\nDOTENV_VAULT_PATH=/x\nH=!vault\n" +
+		"ICON=AAABAAEAEBAAAAEAIABoBAAAFgAAACgAAAAQ\n"
 	if _, err := (Source{}).Parse([]byte(text)); err != nil {
 		t.Error(err)
+	}
+}
+
+// These responses follow the API references of AWS Systems Manager, Google Secret Manager, Azure
+// Key Vault and Vault. Their members describe a secret, and are not its fields.
+func TestEnvelopesAreRejected(t *testing.T) {
+	const vault, get = `{"request_id":"","lease_duration":0,"data":`, "`vault kv get -format=json"
+	for text, want := range map[string]string{
+		`{"Parameter":{"Name":"/a","Type":"SecureString","Value":"x"}}`:                 "`aws ssm get-parameter ",
+		`{"Parameters":[{"Name":"/a","Type":"SecureString","Value":"x"}]}`:              "get-parameters-by-path",
+		`{"name":"projects/1/secrets/a/versions/1","payload":{"data":"eA=="}}`:          ".payload.data",
+		`{"attributes":{"enabled":true},"id":"https://v/secrets/a/1","value":"x"}`:      "`jq '{value}' FILE",
+		vault + `{"current_version":1,"oldest_version":0,"versions":{}}}`:               get,
+		vault + `{"created_time":"","deletion_time":"","destroyed":false,"version":1}}`: get,
+		vault + `{"accessor":"a","creation_ttl":0,"id":"x","policies":["root"]}}`:       get,
+		`{"accessor":"a","creation_ttl":0,"id":"x","policies":["root"]}`:                get,
+	} {
+		if _, err := (Source{}).Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", text, err, want)
+		}
+		if _, err := (Source{Format: "json"}).Parse([]byte(text)); err != nil {
+			t.Errorf("%s as plain JSON: %v", text, err)
+		}
+	}
+}
+
+// The Serverless Framework, OmegaConf, Spring, Ansible, Helm and Rails fill in these placeholders,
+// according to their manuals. They can also be real values, and so can nested objects.
+func TestDoubtfulValuesCauseWarnings(t *testing.T) {
+	for text, want := range map[string]string{
+		"A: ${ssm:/canary}":           "A looks like a placeholder",
+		"A: ${oc.env:canary}":         "placeholder",
+		`{"A":"db://u:${canary}@db"}`: "placeholder",
+		`A: "{{ canary }}"`:           "placeholder",
+		"A: <%= canary %>":            "placeholder",
+		"A: ['${canary}']":            "placeholder",
+		"apiVersion: v1\nkind: Secret\nstringData: {A: <canary>}": "placeholder",
+		`{"A":{"b":"canary"}}`:                          "A is nested",
+		"A:\n- b: canary":                               "A is nested",
+		`{"A":"{\"b\":{\"c\":1}}","B":"pa$word","C":5}`: "",
+		`{"$secrets":{"a":{"A":{"b":"${canary}"}}}}`:    "",
+	} {
+		f, err := Source{}.Parse([]byte(text))
+		if err != nil {
+			t.Fatalf("%s: %v", text, err)
+		}
+		if got := strings.Join(f.Notes, "\n"); !strings.Contains(got, want) || want == "" && got != "" ||
+			strings.Contains(got, "canary") {
+			t.Errorf("%s: warnings %q, want %q", text, got, want)
+		}
 	}
 }
 

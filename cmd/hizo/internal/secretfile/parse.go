@@ -47,10 +47,10 @@ type Source struct {
 	Path, Destination string
 }
 
-// The cluster's limits for one version of a secret. They are checked here so that an import stores
-// either all secrets of a file or none.
+// The cluster's limits for one version of a secret. They are checked here so that a file that
+// exceeds them is rejected before any of its secrets is stored.
 const (
-	maxFields = 512
+	MaxFields = 512
 	maxSize   = 512 << 10 // all field names and values, in bytes
 )
 
@@ -72,12 +72,19 @@ func (src Source) Parse(text []byte) (*File, error) {
 		for _, field := range s.Names() {
 			size += len(field) + len(s.Fields[field])
 		}
-		if len(s.Fields) > maxFields || size > maxSize {
+		if len(s.Fields) > MaxFields || size > maxSize {
 			return nil, fmt.Errorf("%s has more than %d fields or %d KiB: split it into several secrets",
-				cmp.Or(path, "the secret"), maxFields, maxSize>>10)
+				cmp.Or(path, "the secret"), MaxFields, maxSize>>10)
 		}
-		if err := src.checkSecret(s); err != nil && !exported {
+		if exported {
+			continue
+		}
+		warnings, err := src.checkSecret(s)
+		if err != nil {
 			return nil, err
+		}
+		for _, w := range warnings {
+			f.Notes = append(f.Notes, strings.TrimPrefix(path+"#"+w, "#"))
 		}
 	}
 	return f, nil
@@ -118,6 +125,9 @@ func (src Source) parse(text []byte, manifests bool) (*File, error) {
 	for _, doc := range docs {
 		tool := ""
 		if auto {
+			if err := src.checkEnvelope(doc); err != nil {
+				return nil, err
+			}
 			tool = recognize(doc)
 		}
 		f.Format = cmp.Or(tool, f.Format)

@@ -104,3 +104,15 @@ func (s Secret) Dotenv() (text []byte, notPortable []string, _ error) {
 	}
 	return text, notPortable, nil
 }
+
+// NotLiteral returns the fields that Hizo would resolve or reject in a .env file, because their
+// text looks like a reference or ciphertext. No quoting prevents that.
+func (s Secret) NotLiteral() []string {
+	return slices.DeleteFunc(s.Names(), func(field string) bool {
+		one := Secret{Fields: map[string][]byte{field: s.Fields[field]}}
+		line, _, _ := one.Dotenv()
+		defer clear(line)
+		_, err := Source{}.checkSecret(one)
+		return err == nil && Source{}.CheckFile(line) == nil
+	})
+}

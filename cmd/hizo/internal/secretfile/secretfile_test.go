@@ -36,6 +36,19 @@ func TestFormats(t *testing.T) {
 		{"Vault", fromVault(t, "kv1.json"), typed},
 		{"Vault", fromVault(t, "kv2.json"), typed},
 		{"Vault", fromVault(t, "kv2.yaml"), typed},
+		{"Vault", `{"data":{"A":"x y","B":""},"metadata":{"created_time":"2026-01-01T00:00:00Z","version":1}}`, two},
+		{"Vault", `{"data":{"data":{"A":"x y","B":""},"metadata":{"created_time":"","version":1}}}`, two},
+		{"json", `{"data":1,"metadata":{"version":1}}`, `{"data":1,"metadata":{"version":1}}`},
+		{
+			"Pulumi",
+			`{"app:pw":{"value":"x","secret":true},"app:l":{"value":"[1]","objectValue":[1],"secret":false}}`,
+			`{"app_l":[1],"app_pw":"x"}`,
+		},
+		{
+			"Terraform",
+			`{"pw":{"sensitive":true,"type":"string","value":"x"},"n":{"sensitive":false,"type":"number","value":5}}`,
+			`{"n":5,"pw":"x"}`,
+		},
 		{
 			"Doppler", `{"A":{"computed":"x y","raw":"${C}","computedVisibility":"masked","note":""},"B":{"computed":"","note":""}}`, two,
 		},
@@ -120,6 +133,7 @@ func TestMistakesAreNamedWithoutValues(t *testing.T) {
 		"a canary: 1":                       "field number 1",
 		`{"A":"canary","A":"canary"}`:       "twice",
 		`{"A":{"computed":null}}`:           "lacks the value of A",
+		`{"app:pw":{"secret":true}}`:        "--show-secrets",
 		`{"A":{"$base64":"canary!"}}`:       "unexpected form",
 		`{"SecretValues":[],"Errors":[{}]}`: "could not export",
 		fromVault(t, "deleted.json"):        "deleted in Vault",

@@ -14,11 +14,11 @@ import (
 // plain names and values.
 func recognize(doc []byte) string {
 	var list []json.RawMessage
-	var computed map[string]struct{ Computed json.RawMessage }
 	switch {
 	case has(doc, "$secrets"):
 		return "Hizo"
-	case has(doc, "request_id", "lease_duration", "data"):
+	case has(doc, "request_id", "lease_duration", "data"), isVaultVersion(doc),
+		isVaultVersion(member(doc, "data")) && every(doc, func(key string, _ []byte) bool { return key == "data" }):
 		return "Vault"
 	case has(doc, "ARN", "SecretString"), has(doc, "ARN", "SecretBinary"), has(doc, "SecretValues"):
 		return "AWS Secrets Manager"
@@ -26,15 +26,42 @@ func recognize(doc []byte) string {
 		return "1Password"
 	case json.Unmarshal(doc, &list) == nil && len(list) > 0 && has(list[0], "key", "value"):
 		return "Infisical"
-	case json.Unmarshal(doc, &computed) == nil && len(computed) > 0:
-		for _, v := range computed {
-			if v.Computed == nil {
-				return ""
-			}
-		}
+	case every(doc, func(_ string, v []byte) bool { return has(v, "computed") }):
 		return "Doppler"
+	case every(doc, func(_ string, v []byte) bool { return has(v, "sensitive", "type", "value") }):
+		return "Terraform"
+	case every(doc, func(key string, v []byte) bool {
+		secret := string(member(v, "secret"))
+		return strings.Contains(key, ":") && (secret == "true" || secret == "false")
+	}):
+		return "Pulumi"
 	}
 	return ""
+}
+
+// every reports whether doc is an object with at least one member, and all members pass the test.
+func every(doc []byte, test func(key string, value []byte) bool) bool {
+	var object map[string]json.RawMessage
+	_ = json.Unmarshal(doc, &object) // any other document has no members
+	for key, value := range object {
+		if !test(key, value) {
+			return false
+		}
+	}
+	return len(object) > 0
+}
+
+// member returns the value of a key, or nil if doc is not an object with that key.
+func member(doc []byte, key string) json.RawMessage {
+	var object map[string]json.RawMessage
+	_ = json.Unmarshal(doc, &object) // any other document has no members
+	return object[key]
+}
+
+// isVaultVersion reports whether doc is a secret version of Vault's KV engine, version 2.
+func isVaultVersion(doc []byte) bool {
+	return has(member(doc, "metadata"), "version", "created_time") &&
+		every(doc, func(key string, _ []byte) bool { return key == "data" || key == "metadata" })
 }
 
 // export parses one JSON document that the given tool exported. The `several` argument says that
@@ -55,24 +82,40 @@ func (f *File) export(tool string, doc []byte, several bool) error {
 		return f.infisical(doc)
 	case "Doppler":
 		return f.doppler(doc)
+	case "Terraform": // `terraform output -json`
+		return members(doc, func(key string, v json.RawMessage) error { return f.addJSON("", key, member(v, "value")) })
+	case "Pulumi":
+		return f.pulumi(doc)
 	}
 	return f.object("", doc)
 }
 
-// vault parses the output of `vault kv get -format=json`. Version 2 of Vault's KV engine nests the
-// fields one level deeper than version 1.
+// vault parses the output of `vault kv get -format=json`, or its "data" member. Version 2 of
+// Vault's KV engine nests the fields one level deeper than version 1.
 func (f *File) vault(doc []byte) error {
-	var outer, inner struct{ Data, Metadata json.RawMessage }
-	if err := decode(doc, &outer); err != nil {
-		return err
+	if !isVaultVersion(doc) {
+		doc = member(doc, "data")
 	}
-	if decode(outer.Data, &inner) != nil || !has(inner.Metadata, "version", "created_time") {
-		return f.object("", outer.Data)
+	if has(member(doc, "metadata"), "version", "created_time") {
+		if doc = member(doc, "data"); !has(doc) {
+			return errors.New("this version is deleted in Vault: export another one")
+		}
 	}
-	if !has(inner.Data) {
-		return errors.New("this version is deleted in Vault: export another one")
-	}
-	return f.object("", inner.Data)
+	return f.object("", doc)
+}
+
+// pulumi parses the output of `pulumi config --show-secrets --json`. Its keys are NAMESPACE:NAME.
+func (f *File) pulumi(doc []byte) error {
+	return members(doc, func(key string, v json.RawMessage) error {
+		value := member(v, "objectValue")
+		if value == nil {
+			value = member(v, "value")
+		}
+		if value == nil {
+			return fmt.Errorf("the export lacks the value of %s: export it with `%s`", key, pulumiCommand)
+		}
+		return f.addJSON("", f.rename(key, notInVariable), value)
+	})
 }
 
 // doppler parses the output of `doppler secrets --json`.

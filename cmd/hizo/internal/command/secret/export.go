@@ -83,6 +83,10 @@ func (c *exportCmd) text(s *cli.Session, secrets map[string]secretfile.Secret) (
 			s.Note("warning: python-dotenv, Docker Compose or bash cannot read back %s: export JSON instead",
 				strings.Join(notPortable, ", "))
 		}
+		if fields := secrets[""].NotLiteral(); len(fields) > 0 {
+			s.Note("warning: Hizo would read %s as a reference or ciphertext, and resolve or reject it: "+
+				"export JSON instead", strings.Join(fields, ", "))
+		}
 		return text, err
 	}
 	compact := secretfile.Marshal(secrets)

@@ -25,7 +25,7 @@ const maxImport = 64 << 20
 
 type importCmd struct {
 	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"Destination secret. For a file with several secrets, specify a vault or path. For an export of all vaults, specify /. The vault is created if it does not exist."`
-	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, Kubernetes Secrets, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
+	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, Kubernetes Secrets, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager, 1Password, Pulumi or Terraform. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
 	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Input format (default: detected). Use env, json or yaml for plain names and values. Use vault to read from the Vault or OpenBao server at VAULT_ADDR."`
 	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). It is created if necessary."`
 	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
@@ -65,6 +65,7 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			"the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
+	planned := map[string]bool{}
 	for _, path := range slices.Sorted(maps.Keys(file.Secrets)) {
 		content := file.Secrets[path]
 		defer wipeFields(content.Fields)
@@ -73,6 +74,10 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			"/"))); err != nil {
 			return err
 		}
+		if planned[secret.String()] {
+			return fmt.Errorf("the file names %s twice: remove or rename one of them", secret)
+		}
+		planned[secret.String()] = true
 		before, err := plan.planStore(secret, content, c.Replace)
 		if err != nil {
 			return err
@@ -188,6 +193,10 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 			note = "empty"
 		}
 		rows = append(rows, []string{action, secret.String() + "#" + field, note})
+	}
+	if len(rows)-len(req.GetUnset()) > secretfile.MaxFields {
+		return nil, fmt.Errorf("%s would have more than %d fields: import into another secret, or pass --replace",
+			secret, secretfile.MaxFields)
 	}
 	p.steps = append(p.steps, importStep{rows, func() (err error) {
 		if version != 0 {
