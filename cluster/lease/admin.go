@@ -48,7 +48,7 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, version uin
 }
 
 // maxEarlierAdmins limits how many earlier versions of an administrator's secret are read for one
-// lease. Each read adds an audit record.
+// lease, besides the version that created it. Each read adds an audit record.
 const maxEarlierAdmins = 10
 
 // retryAsOtherAdmins repeats a call for a lease that has failed with the current administrator of
@@ -85,6 +85,9 @@ func retryAsOtherAdmins(
 		if succeeds(role, v-1) {
 			return nil
 		}
+	}
+	if creator := max(1, l.AdminVersion); current.Version > creator+maxEarlierAdmins && succeeds(role, creator) {
+		return nil
 	}
 	if now, ok := t.Store().LeaseRole(l.Vault, l.Role); ok && now.Revision != role.Revision &&
 		sameAccounts(now, role) && verifyMAC(t, now, now.MAC) == nil && succeeds(now, 0) {

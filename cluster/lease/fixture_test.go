@@ -95,18 +95,20 @@ func (w *fixture) secret() {
 	w.put("admin")
 }
 
-func (w *fixture) put(path string) {
+func (w *fixture) put(path string) { w.putVersion(path, 1, "boss") }
+
+func (w *fixture) putVersion(path string, version uint32, username string) {
 	w.t.Helper()
 	keys := w.keys()
 	sealed, err := envelope.SealValue(keys, envelope.Bind{
-		Cluster: keys.Cluster(), Vault: "ml", Path: path, Version: 1,
+		Cluster: keys.Cluster(), Vault: "ml", Path: path, Version: uint64(version),
 	}, 1,
-		map[string]secret.Bytes{"username": secret.New([]byte("boss")), "password": secret.New([]byte("pw"))})
+		map[string]secret.Bytes{"username": secret.New([]byte(username)), "password": secret.New([]byte("pw"))})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	w.ok(w.command("user/test", &fsm.SecretPut{
-		Vault: "ml", Path: path, Version: 1, CAS: -1, Data: fsm.EncryptedValue(sealed),
+		Vault: "ml", Path: path, Version: version, CAS: -1, Data: fsm.EncryptedValue(sealed),
 	}))
 }
 

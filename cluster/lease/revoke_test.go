@@ -120,6 +120,32 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	}
 }
 
+// Since PostgreSQL 16, only the creator of a role can drop it ("Role Attributes"). The creator is
+// tried even if it is one version too old for the search of recent versions.
+func TestCreatorManyVersionsBack(t *testing.T) {
+	t.Parallel()
+	w := start(t, 1)
+	response := func(_ context.Context, u target.User) error {
+		if target.AdminLogin(u.Admin).Username != "boss" {
+			return target.ErrPermanent
+		}
+		return nil
+	}
+	w.server.response.Store(&response)
+	l := w.open("db", w.now()+(3*time.Minute).Milliseconds())
+	for version := uint32(2); version <= 12; version++ {
+		w.putVersion("admin", version, "successor")
+	}
+	w.advanceClock(4 * time.Minute)
+	w.Await("a try", func() bool {
+		l, _ := w.Leader().Store().Lease(l.ID)
+		return l.Tries > 0 || w.server.dropped.Load() > 0
+	})
+	if w.server.dropped.Load() == 0 {
+		t.Error("the creator was not tried")
+	}
+}
+
 // Revocations wait while the admin secret is missing, and resume once it exists.
 func TestAdminIsMissing(t *testing.T) {
 	t.Parallel()

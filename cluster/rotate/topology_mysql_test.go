@@ -299,7 +299,14 @@ func TestMySQLLeases(t *testing.T) {
 			g.exec("REVOKE "+privilege+" ON *.* FROM $rotator", "DROP USER "+u.Name)
 			g.says(privilege, users.Drop(t.Context(), u))
 			g.must(works())
+			dry := u
+			dry.Name = "hizo_dry"
+			g.says(privilege, target.DryRunUser(t.Context(), users, dry))
+			if db.Query(t, "SELECT 1 FROM mysql.user WHERE User = ?", dry.Name) != nil {
+				t.Error("the user of the dry run remains")
+			}
 			g.exec("GRANT " + privilege + " ON *.* TO $rotator")
+			g.must(target.DryRunUser(t.Context(), users, dry))
 			g.drops(users, u, nil)
 			if works() == nil {
 				t.Error("a session has outlived its lease")

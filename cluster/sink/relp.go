@@ -10,6 +10,8 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const (
@@ -35,7 +37,7 @@ func NewRELP(s Settings) (Sender, error) {
 func (relpSender) Close() error { return nil }
 
 func (s relpSender) Send(ctx context.Context, b Batch) error {
-	return s.withConnection(ctx, func(conn *tls.Conn) error {
+	return s.withConnection(ctx, outbound.OtherTLS, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
 			// Do not wrap err. If it is ErrRejected, the engine would conclude that the receiver

@@ -147,6 +147,21 @@ func TestUnresponsiveReceiverTimesOut(t *testing.T) {
 	}
 }
 
+// A tunnel does not pass on a reset (RFC 9110, section 9.3.6: the proxy closes the other side).
+// Syslog would take that close for an acknowledgment. RELP has its own acknowledgments.
+func TestSyslogUsesNoProxy(t *testing.T) {
+	for kind, want := range map[string]outbound.Route{"syslog": outbound.Direct, "relp": outbound.OtherTLS} {
+		settings, got := networkSettings(kind, "", map[string]string{"url": "tls://example.com"}), outbound.Public
+		settings.Dial = func(_ context.Context, route outbound.Route, _ string) (net.Conn, error) {
+			got = route
+			return nil, net.ErrClosed
+		}
+		if err := openSender(t, settings).Send(t.Context(), sampleBatch(1)); err == nil || got != want {
+			t.Errorf("%s takes the route %q, want %q; error: %v", kind, got, want, err)
+		}
+	}
+}
+
 // rsyslog closes the connection after the handshake if the client's certificate is valid but its
 // name is not permitted. The sender must detect that.
 func TestSyslogDetectsRejectedCertificate(t *testing.T) {

@@ -25,7 +25,7 @@ const (
 )
 
 // syslogSender uses one connection per batch, because a clean close is the only acknowledgment that
-// syslog has.
+// syslog has. It never uses a proxy, which would turn the receiver's reset into a clean close.
 type syslogSender struct {
 	*endpoint
 	failing  bool      // ErrLost has already been returned for the current outage
@@ -45,7 +45,7 @@ func NewSyslog(s Settings) (Sender, error) {
 func (*syslogSender) Close() error { return nil }
 
 func (s *syslogSender) Send(ctx context.Context, b Batch) error {
-	err := s.withConnection(ctx, func(conn *tls.Conn) error { return s.write(conn, b) })
+	err := s.withConnection(ctx, outbound.Direct, func(conn *tls.Conn) error { return s.write(conn, b) })
 	first := !s.failing
 	if s.failing = err != nil; s.failing && first && !b.Test {
 		// Earlier batches may be lost too. A receiver that is shutting down closes connections
@@ -118,10 +118,10 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 
 // withConnection opens a TLS connection and passes it to the `use` callback. It closes the
 // connection when the callback returns or ctx is done.
-func (e *endpoint) withConnection(ctx context.Context, use func(*tls.Conn) error) error {
+func (e *endpoint) withConnection(ctx context.Context, route outbound.Route, use func(*tls.Conn) error) error {
 	opening, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
-	raw, err := e.dial(opening, outbound.OtherTLS, e.url.Host)
+	raw, err := e.dial(opening, route, e.url.Host)
 	if err != nil {
 		return err
 	}

@@ -22,6 +22,15 @@ type UsersDryRunner interface {
 	DryRun(ctx context.Context, u User) error
 }
 
+// SessionHolder is a Users whose privilege to end a user's sessions can be checked only if the user
+// has one.
+type SessionHolder interface {
+	// HoldSession logs in as the user, if the server allows that from this node. The returned
+	// function logs out, and waits until the session is gone. It returns an error if the session
+	// was still open.
+	HoldSession(ctx context.Context, u User) (release func(context.Context) error)
+}
+
 // DryRunUser checks that a user can be created and dropped. The user must not exist. If the server
 // has no transactions for accounts, the user exists for a moment, so its password must be random.
 // The error wraps ErrPermanent if the options or the administrator's privileges are at fault.
@@ -34,11 +43,15 @@ func DryRunUser(ctx context.Context, users Users, u User) error {
 		return err
 	}
 	created := users.Create(ctx, u)
+	release := func(context.Context) error { return nil }
+	if h, ok := users.(SessionHolder); ok && created == nil {
+		release = h.HoldSession(ctx, u)
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginTimeout)
 	defer cancel()
-	dropped := users.Drop(ctx, u)
+	dropped := cmp.Or(users.Drop(ctx, u), release(ctx))
 	if dropped != nil {
-		// Try again without the custom statements, which may be what failed.
+		// Try again without the session and the custom statements, which may be what failed.
 		u.Config = maps.Clone(u.Config)
 		delete(u.Config, "revocation")
 		if users.Drop(ctx, u) != nil {

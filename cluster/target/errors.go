@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -53,11 +54,27 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 		return s.Transient(nil,
 			"the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
 	case errors.As(err, &op) && op.Op == "dial":
+		if proxy, ok := errors.AsType[*outbound.ProxyError](op); ok {
+			return s.Transient(proxy, "%v", op) // for IsProxyFault
+		}
 		return s.Transient(nil, "%v", op)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return s.Transient(nil, "%s does not respond in time", a)
 	}
 	return s.Transient(nil, "the connection to %s broke", a)
+}
+
+// serverUnreachable matches the message of an outbound.ProxyError if the proxy has tried to connect
+// to the server: HTTP status 502 to 504, or SOCKS reply 3 to 6 (RFC 1928, section 6).
+var serverUnreachable = regexp.MustCompile(
+	`: (status 50[234]|unknown error (network unreachable|host unreachable|connection \w+|TTL expired));`)
+
+// IsProxyFault reports whether a forward proxy has rejected a connection, or is itself unreachable.
+// The server may then be running, so it must not be skipped as down. err is the error of a dial, or
+// the result of NetworkError.
+func IsProxyFault(err error) bool {
+	proxy, ok := errors.AsType[*outbound.ProxyError](err)
+	return ok && !serverUnreachable.MatchString(proxy.Error())
 }
 
 // IsRejected reports whether err wraps ErrRejected. A rejected login is not always permanent: the

@@ -102,7 +102,7 @@ KINDS = {
     | {f"sink-{kind}": f"audit sink test a --kind {kind} {URL}" for kind in ("https", "elastic", "loki", "otlp")},
     "ALL_PROXY": {kind: rotation(kind, SERVER) for kind in ("mariadb", "redis", "ldap")}
     | {"postgresql": rotation("postgresql", f"{SERVER} --option mode=single")}
-    | {kind: f"audit sink test a --kind {kind} --option url=tls://$HOST:1" for kind in ("syslog", "relp")}
+    | {"relp": "audit sink test a --kind relp --option url=tls://$HOST:1"}
     | {"upstream-db": upstream("postgresql", f"{SERVER} --option database=a")},
     # Without TLS, the proxy would see the credential.
     None: {
@@ -110,6 +110,8 @@ KINDS = {
         "rabbitmq-plain": rotation("rabbitmq", f"{SERVER} --option tls=disable --option accounts=a,b"),
         "upstream-plain": upstream("http", "--option url=http://$HOST:1 --option tls=disable --option allow=openai"),
         "vault-plain": "secret import --from vault ml/imported secret/a",
+        # A proxy would turn a reset into a clean close, which is the acknowledgment.
+        "syslog": "audit sink test a --kind syslog --option url=tls://$HOST:1",
         "excluded": f"audit sink test a --kind https {URL}",
     },
 }

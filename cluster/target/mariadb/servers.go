@@ -217,7 +217,7 @@ func (g *group) forEachOther(f func(*server) error) error {
 }
 
 func (s *server) down() bool {
-	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err)
+	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err) && !target.IsProxyFault(s.err)
 }
 
 // waitForRules polls an account's authentication rules on a server until the `wanted` callback

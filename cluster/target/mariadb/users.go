@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
+
 	"github.com/hizo/hizo/cluster/target"
 )
 
@@ -176,6 +178,36 @@ func (t users) Drop(ctx context.Context, u target.User) error {
 		err = cmp.Or(err, c.kill(ctx, s))
 	}
 	return target.Annotate(err, mark, "")
+}
+
+// HoldSession implements target.SessionHolder.
+func (t users) HoldSession(ctx context.Context, u target.User) func(context.Context) error {
+	c, g, err := t.beginUserCall(ctx, u, "dry-run")
+	if err != nil {
+		return func(context.Context) error { return nil }
+	}
+	var held *session
+	if g.primary != nil {
+		// The login can fail for a valid role, for example if option user_host excludes this node.
+		login := target.Login{Username: u.Name, Password: u.Password}
+		held, _ = openSession(ctx, c.Step, g.primary.addr, login, "hizo dry-run", false)
+	}
+	return func(ctx context.Context) error {
+		defer g.close()
+		if held == nil {
+			return nil
+		}
+		// MariaDB's KILL USER can succeed without the privilege, and leave the session open.
+		open := held.PingContext(ctx) == nil
+		if held.close(); !open {
+			return nil
+		}
+		for { // without the privilege, KILL can fail until the server has noticed the logout
+			if _, err := g.primary.killUser(ctx, u.Name); !hasErrorNumber(err, 1095) || target.Pause(ctx) != nil {
+				return describeError(ctx, c.Step, held.addr, &mysql.MySQLError{Number: 1095}, c.account.String())
+			}
+		}
+	}
 }
 
 func (c *userCall) drop(ctx context.Context, s *server) error {

@@ -3,8 +3,11 @@ package mariadb_test
 import (
 	"context"
 	"database/sql"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/mariadb"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/cluster/target/targettest"
@@ -17,6 +20,25 @@ func TestMariaDBUsers(t *testing.T) {
 		`CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
 		`CREATE USER maker IDENTIFIED BY 'maker-password'`, `GRANT CREATE USER, CONNECTION ADMIN ON *.* TO maker`,
 		`GRANT SELECT ON mysql.global_priv TO maker`, `GRANT SELECT ON iris.* TO maker WITH GRANT OPTION`)
+	// Without the privilege, KILL USER succeeds on MariaDB 10.11.19, and the sessions stay open.
+	t.Run("dry run without CONNECTION ADMIN", func(t *testing.T) {
+		db.Exec(t, `CREATE USER weak IDENTIFIED BY 'weak-password'`, `GRANT CREATE USER ON *.* TO weak`,
+			`GRANT SELECT ON mysql.global_priv TO weak`)
+		for host, canLogIn := range map[string]bool{"%": true, "192.0.2.1": false} {
+			err := target.DryRunUser(t.Context(), mariadb.NewUsers(), target.User{
+				Name: "hizo_dry", Password: target.NewPassword(target.PasswordLength), Expires: time.Now(),
+				Config: targettest.With(db.Config(), "user_host", host),
+				Admin:  targettest.Login("weak", "weak-password"),
+			})
+			if (err != nil) != canLogIn ||
+				err != nil && (!target.IsPermanent(err) || !strings.Contains(err.Error(), "CONNECTION ADMIN")) {
+				t.Errorf("user_host=%s: %v", host, err)
+			}
+			if len(db.Query(t, `SELECT User FROM mysql.global_priv WHERE User = 'hizo_dry'`)) > 0 {
+				t.Errorf("user_host=%s: the test user remains", host)
+			}
+		}
+	})
 	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
 		return targettest.UsersSubject{
 			Kind: "mariadb", Users: mariadb.NewUsers(), Admin: targettest.Login("maker", "maker-password"),

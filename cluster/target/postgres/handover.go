@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 )
@@ -32,15 +33,31 @@ func (c *call) openRetiringAdmin(ctx context.Context, s *session) (*session, err
 	return old, err
 }
 
-// handOverLeases gives a role ADMIN OPTION on the users of leases that the session's role has
-// created. It first waits for the calls that are creating users. It does nothing if p is nil.
-func (p *session) handOverLeases(ctx context.Context, to string) error {
+// leaseCallGrace is how long calls for leases may continue after their administrator is retired.
+const leaseCallGrace = 3 * time.Second
+
+// endLeaseCalls waits for the calls for leases that run as the session's role. After leaseCallGrace
+// it terminates their sessions, because any holder of the old password can choose the same
+// application_name. It does nothing if p is nil.
+func (p *session) endLeaseCalls(ctx context.Context) error {
 	if p == nil {
 		return nil
 	}
-	if err := p.awaitNone(ctx, `SELECT count(*) FROM pg_stat_activity
-		WHERE usename = session_user AND application_name LIKE $1`, "hizo/hizo%"); err != nil {
-		return err
+	const calls, name = `usename = session_user AND application_name LIKE $1`, "hizo/hizo%"
+	for end := time.Now().Add(leaseCallGrace); time.Now().Before(end); {
+		left, _, err := p.value(ctx, `SELECT count(*) FROM pg_stat_activity WHERE `+calls, name)
+		if err != nil || left == "0" || target.Pause(ctx) != nil {
+			break // awaitNone reports a failure
+		}
+	}
+	return p.awaitNone(ctx, signalSessions+calls, name)
+}
+
+// handOverLeases gives a role ADMIN OPTION on the users of leases that the session's role has
+// created. It does nothing if p is nil.
+func (p *session) handOverLeases(ctx context.Context, to string) error {
+	if p == nil {
+		return nil
 	}
 	for {
 		// Each role takes a lock, and the server's lock table is small, so grant in batches.

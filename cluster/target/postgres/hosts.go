@@ -107,7 +107,8 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	for _, at := range c.hosts {
 		all.Go(func() {
 			_, err := at.salt(ctx, "hizo_probe")
-			if ctx.Err() == nil && (err == nil || !errors.Is(loginError(ctx, c.Step, at, err, "", false), errDown)) {
+			if ctx.Err() == nil && !target.IsProxyFault(err) &&
+				(err == nil || !errors.Is(loginError(ctx, c.Step, at, err, "", false), errDown)) {
 				n.Add(1)
 			}
 		})
@@ -239,7 +240,11 @@ func (c *call) awaitRejection(ctx context.Context, l target.Login) error {
 		return nil
 	}
 	return retryWhileBehind(ctx, func() error {
-		if i := slices.Index(c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) }), nil); i >= 0 {
+		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
+		if i := slices.IndexFunc(errs, target.IsProxyFault); i >= 0 {
+			return errs[i]
+		}
+		if i := slices.Index(errs, nil); i >= 0 {
 			return c.Transient(errBehind, "%s still accepts the old password of %s: it is behind the primary",
 				c.servers()[i], l.Username)
 		}

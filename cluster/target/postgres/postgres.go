@@ -198,6 +198,9 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	// A call that logged in just before the change may have created another user.
+	if err := old.endLeaseCalls(ctx); err != nil {
+		return err
+	}
 	if err := old.handOverLeases(ctx, c.New.Username); err != nil {
 		return err
 	}

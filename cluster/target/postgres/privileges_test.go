@@ -67,7 +67,7 @@ func TestPostgresPrivileges_Slow(t *testing.T) {
 		"administrators of one group": testAdminGroup, "administrators that alternate": testAlternatingAdmins,
 		"a job resists its revocation": testResistingJob, "concurrent grants": testConcurrentGrants,
 		"dry run": testUsersDryRun, "settings": testSettings, "iterations": testIterations,
-		"the rotator reads no data": testRotatorReadsNoData,
+		"the rotator reads no data": testRotatorReadsNoData, "a session resists retirement": testResistingAdmin,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, db) })
 	}
@@ -111,6 +111,26 @@ func testAlternatingAdmins(t *testing.T, db *servertest.Postgres) {
 	}
 	if db.Login(named("$a"), "first") == nil {
 		t.Error("the first password was not retired")
+	}
+}
+
+// Any session can choose the application_name of a call for a lease (PostgreSQL 18.6, "Error
+// Reporting and Logging"). That must not keep the old password valid.
+func testResistingAdmin(t *testing.T, db *servertest.Postgres) {
+	if db.Version(t) < 16 {
+		t.Skip("needs PostgreSQL 16: run make e2e SUITE=servers")
+	}
+	a, named := pgAttempt(t, db, "alternating", `ALTER ROLE $a CREATEROLE; ALTER ROLE $b CREATEROLE`)
+	session, err := pgconn.Connect(t.Context(), db.URL(named("$a"), "first", "postgres"))
+	must(t, err)
+	defer session.Close(t.Context())
+	must(t, session.Exec(t.Context(), `SET application_name = 'hizo/hizo'`).Close())
+	pgApply(t, &a)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.Timeout)
+	defer cancel()
+	must(t, postgres.New().Retire(ctx, a))
+	if db.Login(named("$a"), "first") == nil || session.Ping(t.Context()) == nil {
+		t.Error("the old password or its session still works")
 	}
 }
 
@@ -274,5 +294,31 @@ func testRotatorReadsNoData(t *testing.T, db *servertest.Postgres) {
 	_, named := pgAttempt(t, db, "alternating", `GRANT SELECT ON samples TO $a`)
 	if got := db.Query(t, named(`SELECT has_table_privilege('$r', 'samples', 'SELECT')`)); got[0] != "f" {
 		t.Error("the administrator can read the job's table")
+	}
+}
+
+// A failure of the proxy says nothing about a standby, which may have sessions or an old password.
+func TestPostgresStandbyBehindFailedProxy(t *testing.T) {
+	servertest.ServersSuite(t)
+	db := servertest.StartPostgres(t)
+	db.CreateLeaseAdmins(t, "admin", "first_admin")
+	a, _ := pgAttempt(t, db, "alternating", ``)
+	pgApply(t, &a)
+	u := newUser(db, "first_admin")
+	must(t, postgres.NewUsers().Create(t.Context(), u))
+	t.Setenv("all_proxy", "127.0.0.1:1")
+	t.Setenv("no_proxy", "other.test")
+	a.Config["host"] += ",standby.test"
+	u.Config["host"] += ",standby.test"
+	for step, err := range map[string]error{
+		"verify": postgres.New().Verify(t.Context(), a), "retire": postgres.New().Retire(t.Context(), a),
+		"drop": postgres.NewUsers().Drop(t.Context(), u),
+	} {
+		if !target.IsProxyFault(err) {
+			t.Errorf("%s: got %v, want the proxy's error", step, err)
+		}
+	}
+	if n := postgres.New().(target.Prober).CountReachable(t.Context(), a.Config); n != 1 {
+		t.Errorf("%d servers count as reachable", n)
 	}
 }

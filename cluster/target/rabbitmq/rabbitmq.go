@@ -127,7 +127,7 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 	if err == nil {
 		_ = conn.Close() // nothing was sent, so a close error is harmless
 	}
-	return err != nil && ctx.Err() == nil
+	return err != nil && ctx.Err() == nil && !target.IsProxyFault(err)
 }
 
 func (m rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value, err error) {

@@ -1,0 +1,47 @@
+package target
+
+import (
+	"io"
+	"net"
+	"testing"
+
+	"github.com/hizo/hizo/transport/outbound"
+)
+
+// Only some responses of a proxy show that the server is down: HTTP status 502 to 504 (RFC 9110,
+// section 15.6), and SOCKS replies 3 to 6 (RFC 1928, section 6).
+func TestIsProxyFault(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	t.Setenv("no_proxy", "other.test")
+	check := func(scheme, response string, want bool) {
+		t.Helper()
+		t.Setenv("all_proxy", scheme+"://"+l.Addr().String())
+		go func() {
+			if conn, err := l.Accept(); err == nil {
+				defer conn.Close()
+				_, _ = io.WriteString(conn, response)
+				_, _ = io.Copy(io.Discard, conn)
+			}
+		}()
+		_, err := outbound.Dial(t.Context(), outbound.OtherTLS, "standby.test:1")
+		if err == nil || IsProxyFault(err) != want ||
+			IsProxyFault(Step{}.NetworkError(t.Context(), Address{}, err)) != want {
+			t.Errorf("%s, %q: IsProxyFault must be %t for %v", scheme, response, want, err)
+		}
+	}
+	for status, want := range map[string]bool{
+		"403": true, "407": true, "429": true, "500": true, "502": false, "503": false, "504": false,
+	} {
+		check("http", "HTTP/1.1 "+status+" Text\r\n\r\n", want)
+	}
+	for reply := byte(1); reply <= 8; reply++ {
+		check("socks5", string([]byte{5, 0, 5, reply, 0, 1, 0, 0, 0, 0, 0, 0}), reply < 3 || reply > 6)
+	}
+	_ = l.Close() // the proxy itself is down
+	check("http", "", true)
+	check("socks5", "", true)
+}
