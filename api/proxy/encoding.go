@@ -90,6 +90,32 @@ func newDecoder(format string, from io.Reader) io.Reader {
 	return decoder
 }
 
+// isLarge reports whether the decoder of a format counts toward maxLargeDecoders.
+func isLarge(format string) bool { return format == "br" || format == "zstd" || format == "bzip2" }
+
+// decode calls `use` with the decoded data of a body that has at most one coding.
+func (x *exchange) decode(body io.Reader, codings []string, use func(io.Reader) error) error {
+	if len(codings) == 0 || x.in.Method == http.MethodHead {
+		return use(body)
+	}
+	in := bufio.NewReader(body)
+	head, _ := in.Peek(4) // after an error, the decoder fails too
+	format := detectFormat(codings[0], head)
+	if isLarge(format) {
+		select {
+		case x.largeDecoders <- struct{}{}:
+			defer func() { <-x.largeDecoders }()
+		case <-x.ctx.Done():
+			return x.ctx.Err()
+		}
+	}
+	decoder := newDecoder(format, in)
+	if decoder == nil {
+		return unsafeError("the body does not have the format that its Content-Encoding names")
+	}
+	return use(decoder)
+}
+
 // copyEncoded copies an encoded body unchanged. It fails if the key occurs in the body, or in the
 // result of decoding it. Data that cannot be decoded is searched as it is.
 func (x *exchange) copyEncoded(to io.Writer, body io.Reader, codings []string) error {
@@ -138,7 +164,7 @@ func (s *encodedSearch) search(from io.Reader, codings []string, cleared func(in
 			break
 		}
 		format := detectFormat(codings[0], head)
-		if !s.hasSlot && (format == "br" || format == "zstd" || format == "bzip2") {
+		if !s.hasSlot && isLarge(format) {
 			select {
 			case s.largeDecoders <- struct{}{}:
 				s.hasSlot = true

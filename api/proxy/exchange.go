@@ -49,8 +49,9 @@ type exchange struct {
 	user, key secret.Bytes
 	scrub     *scrubber
 
-	started bool // the job has received the response's headers
-	masked  bool // the masking of the key has been reported
+	dropDigests bool // the request has a range, or the body is rewritten; see digestHeader
+	started     bool // the job has received the response's headers
+	masked      bool // the masking of the key has been reported
 }
 
 // response is the server's response, and the function that copies its body to the job.
@@ -194,23 +195,24 @@ func (x *exchange) whole(resp *http.Response) response {
 	if isBodiless(resp.StatusCode) { // in HTTP/2, net/http would expect a body of the stated length
 		return response{resp, func(io.Writer) error { return nil }}
 	}
-	if codings := contentCodings(resp.Header); len(codings) > 0 {
+	codings, rewrite, found := contentCodings(resp.Header), x.linkRewriter(resp), x.reportMask
+	if len(codings) > 0 && (rewrite == nil || len(codings) > 1 || !isCompressed(resp.Header)) {
 		return response{resp, func(to io.Writer) error { return x.copyEncoded(to, resp.Body, codings) }}
 	}
-	rewrite, found := x.linkRewriter(resp), x.reportMask
 	if rewrite == nil {
 		if x.isDownload(resp) {
 			found = x.withhold
 		}
 		return response{resp, func(to io.Writer) error { return x.scrub.copy(to, resp.Body, found) }}
 	}
-	resp.ContentLength = -1
-	deleteHeaders(resp.Header, "Content-Length", "Accept-Ranges", "Repr-Digest", "Digest")
-	deleteHeaders(resp.Header, contentDigests...)
+	resp.ContentLength, x.dropDigests = -1, true
+	deleteHeaders(resp.Header, "Content-Length", "Accept-Ranges", "Content-Encoding")
 	return response{resp, func(to io.Writer) error {
-		masked := x.scrub.scan(resp.Body, found)
-		defer masked.close()
-		return rewrite(to, masked)
+		return x.decode(resp.Body, codings, func(page io.Reader) error {
+			masked := x.scrub.scan(page, found)
+			defer masked.close()
+			return rewrite(to, masked)
+		})
 	}}
 }
 
@@ -270,6 +272,9 @@ func (x *exchange) responseHeader(from http.Header) http.Header {
 	for name, values := range from {
 		if x.scrub.inName(name) {
 			_ = x.reportMask(span{}) // never fails
+			continue
+		}
+		if x.dropDigests && digestHeader.MatchString(name) {
 			continue
 		}
 		header[name] = nil // an announced trailer has no value yet

@@ -49,11 +49,14 @@ var (
 		"X-Goog-Api-Key",
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
-	// forwardingHeaders are the prefixes of request headers that are removed because they describe
-	// another proxy, or would keep the API key from being found in the response.
-	forwardingHeaders = []string{
-		"Forwarded", "X-Forwarded-", "X-Host", "X-Real-Ip", "Proxy", "X-Envoy-", "Accept-Charset", "Request-Range",
-	}
+	// forwardingHeader matches the request headers that are removed because they describe another
+	// proxy.
+	forwardingHeader = regexp.MustCompile(`^((X-)?Forwarded(-.*)?|X-Envoy-.*|X-Host|X-Real-Ip|Proxy)$`)
+	// encodingHeader matches the request headers that are removed because they would keep the key
+	// from being found in the response.
+	encodingHeader = regexp.MustCompile(`^(.*Accept-Encoding|Accept-Charset|Request-Range|Sec-Websocket-Extensions)$`)
+	// searchedCharset matches a charset parameter, in lowercase, in which the key is found.
+	searchedCharset = regexp.MustCompile(`charset="?(utf-?(8|16|32)|us-ascii|iso-8859-)`)
 	// overrideHeaders are the prefixes of headers that make some servers use another method, path or
 	// user. A request with one is rejected: without the header it would do something else than the
 	// job asked for.
@@ -322,6 +325,9 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusUnauthorized, errPass
 	case !strings.HasPrefix(r.RequestURI, "/"):
 		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
+	case !r.ProtoAtLeast(1, 1) && conn.LocalAddr().Network() == "unix":
+		// A Unix socket cannot be reset, so an incomplete body would look like a complete one.
+		return http.StatusHTTPVersionNotSupported, errors.New("a Unix socket needs HTTP/1.1")
 	case overridesMethod(r.URL.RawQuery):
 		return http.StatusForbidden, errors.New("the query has a parameter such as _method that overrides the method")
 	case !slices.Contains(httpMethods, r.Method):
@@ -360,7 +366,6 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	}
 	if webSocket {
 		out.Header["Connection"], out.Header["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
-		out.Header.Del("Sec-Websocket-Extensions") // compression would hide the key
 	}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
@@ -424,10 +429,20 @@ func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	own := normalizeHeader(h.header)
 	maps.DeleteFunc(header, func(name string, values []string) bool {
 		plain := normalizeHeader(name)
-		return plain == own || hasPrefix(plain, forwardingHeaders) || hasPrefix(plain, overrideHeaders) ||
-			job.Pass != "" && strings.Contains(strings.Join(values, ""), job.Pass)
+		value := strings.Join(values, ",")
+		return plain == own || forwardingHeader.MatchString(plain) || hasPrefix(plain, overrideHeaders) ||
+			hidesKey(name, value) || job.Pass != "" && strings.Contains(value, job.Pass)
 	})
 	return header
+}
+
+// hidesKey reports whether a request header can make the server respond in a form in which the key
+// would not be found.
+func hidesKey(name, value string) bool {
+	plain := normalizeHeader(name)
+	return encodingHeader.MatchString(plain) ||
+		plain != name && slices.Contains(rangeHeaders, plain) || // only the usual spelling is widened
+		plain == "Accept" && strings.Contains(searchedCharset.ReplaceAllString(strings.ToLower(value), ""), "charset")
 }
 
 // requestQuery removes the parameter that carries the key from a query, and keeps all other bytes.

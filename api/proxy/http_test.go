@@ -201,7 +201,7 @@ func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
 			io.ErrUnexpectedEOF)
 		return out.String()
 	}
-	lead := strings.Repeat(".", 200)
+	lead := strings.Repeat(".", 400)
 	equal(t, "a value in single bytes", passed(lead+canary+canary+"\n"), lead+strings.Repeat("*", 2*len(canary))+"\n")
 	equal(t, "what arrives of a right and a wrong guess", passed(lead+canary[:5]), passed(lead+"wrong"))
 }

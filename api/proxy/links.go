@@ -26,6 +26,12 @@ const (
 var (
 	// knownLinkPaths matches the pages of a Python package index, and Anthropic's message batches.
 	knownLinkPaths = regexp.MustCompile(`/\+?simple/([^/]+/)?$|/v1/messages/batches(/[^/]+(/cancel)?)?$`)
+	// slashlessIndex matches the HTML pages of an index without their final slash.
+	slashlessIndex = regexp.MustCompile(`/\+?simple(/[^/]+)?$`)
+	// pypiJSON matches a project or a release in PyPI's JSON API.
+	pypiJSON = regexp.MustCompile(`/pypi(/[^/]+){1,2}/json/?$`)
+	// inline matches a Content-Disposition that is not an attachment (RFC 6266, section 4.2).
+	inline = regexp.MustCompile(`(?i)^(inline\s*(;|$)|$)`)
 
 	linkOrigin = regexp.MustCompile(`(?i)^(?:https?:)?//([^/?#]*)`)
 	headerLink = regexp.MustCompile(`<[^<>]*>`)
@@ -95,13 +101,14 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 	isHTML := media == "text/html" || strings.HasSuffix(media, "+html") || media == "application/xhtml+xml"
 	switch {
 	case !isJSON && !isHTML, resp.StatusCode/100 != 2, resp.StatusCode == http.StatusPartialContent,
-		resp.Header["Content-Disposition"] != nil:
+		!inline.MatchString(resp.Header.Get("Content-Disposition")):
 		return nil
 	case media == lfsType && x.in.Method == http.MethodPost:
 		// git-lfs replaces its own Authorization header, which may hold the pass, with the server's
 		root = strings.TrimSuffix("/"+x.pass, "/")
 	case strings.HasPrefix(media, pypiType), isHTML && strings.Contains(x.in.Header.Get("Accept"), pypiType):
-	case !x.hasLinks(resp):
+	case isJSON && pypiJSON.MatchString(x.out.URL.Path):
+	case !x.hasLinks(resp, isHTML):
 		return nil
 	}
 	local := func(link string) string { return x.localLink(link, root) }
@@ -113,11 +120,13 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 
 // hasLinks reports whether the links in the response for this path are rewritten. A wildcard does
 // not select what looks like a stored file.
-func (x *exchange) hasLinks(resp *http.Response) bool {
+func (x *exchange) hasLinks(resp *http.Response, isHTML bool) bool {
 	isFile := x.in.Method == http.MethodGet && !strings.HasSuffix(x.path, "/") &&
 		(resp.Header.Get("Accept-Ranges") == "bytes" ||
+			strings.Contains(strings.ToLower(resp.Header.Get("Content-Disposition")), "filename") ||
 			slices.Contains([]string{".json", ".html", ".htm", ".xhtml", ".ipynb"}, strings.ToLower(path.Ext(x.path))))
-	return !isFile && knownLinkPaths.MatchString(x.out.URL.Path) || slices.ContainsFunc(x.links, func(r httpRule) bool {
+	known := knownLinkPaths.MatchString(x.out.URL.Path) || isHTML && slashlessIndex.MatchString(x.out.URL.Path)
+	return !isFile && known || slices.ContainsFunc(x.links, func(r httpRule) bool {
 		return r.allows(x.in.Method, cmp.Or(x.path, "/")) && !(isFile && strings.HasSuffix(r.path, "*"))
 	})
 }

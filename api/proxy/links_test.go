@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -36,6 +35,12 @@ func TestLinks(t *testing.T) {
 			`["` + long + `", "UP/v1/a{?b}&c", "see UP/v1/a", "\"UP/v1/a\"", "\\", "UP/v1"]`,
 			`["` + long + `", "LOCAL/a{?b}&c", "see UP/v1/a", "\"UP/v1/a\"", "\\", "LOCAL"]`},
 		{"GET /index.json", "", "application/json", "", `"UP/v1/a"`, `"LOCAL/a"`},
+		{"GET /pypi/demo/json", "", "application/json", "Accept-Ranges: bytes", `"UP/v1/a"`, `"LOCAL/a"`},
+		{"GET /pypi/demo/1.0/json", "", "application/json", "", `"UP/v1/a"`, `"LOCAL/a"`},
+		{"GET /simple/d", "", "text/html", "", page, `<a href="LOCAL/a">`},
+		{"GET /simple/inline/", "", "text/html", "Content-Disposition: Inline; filename=a", page, `<a href="LOCAL/a">`},
+		{"GET /simple/gzip/", "", "text/html", "Content-Encoding: gzip", page, `<a href="LOCAL/a">`},
+		{"GET /simple/br/", "", "text/html", "Content-Encoding: br", page, `<a href="LOCAL/a">`},
 
 		// Stored files and model output do not change.
 		{"GET /resolve/main/config", "", "application/json", "", `"UP/v1/a"`, ""},
@@ -46,6 +51,8 @@ func TestLinks(t *testing.T) {
 		{"GET /listed/report.html", "", "text/html", "", page, ""},
 		{"GET /listed/a", "", "text/html", "Content-Disposition: attachment", page, ""},
 		{"GET /listed/a", "", "text/html", "Accept-Ranges: bytes", page, ""},
+		{"GET /artifacts/simple/config", "", "application/json", "", `"UP/v1/a"`, ""},
+		{"GET /listed/a", "", "text/html", "Content-Disposition: inline; filename=a", page, ""},
 		{"GET /listed/a", "", "text/plain", "", page, ""},
 	}
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
@@ -56,7 +63,11 @@ func TestLinks(t *testing.T) {
 		if name, value, ok := strings.Cut(c.responseHeader, ": "); ok {
 			w.Header().Set(name, value)
 		}
-		io.WriteString(w, strings.ReplaceAll(c.body, "UP", "https://"+r.Host))
+		body := []byte(strings.ReplaceAll(c.body, "UP", "https://"+r.Host))
+		if coding := w.Header().Get("Content-Encoding"); coding != "" {
+			_, body = compress(coding, body)
+		}
+		w.Write(body)
 	})
 	b := startBroker(t, build(t, "http", options, "allow", "* /**", "links", "/listed/**, /index.json"),
 		login("job", canary))
@@ -74,6 +85,7 @@ func TestLinks(t *testing.T) {
 		}
 		equal(t, c.request, strings.ReplaceAll(string(body), long, "..."),
 			strings.ReplaceAll(expand(c.want), long, "..."))
+		equal(t, "Content-Encoding", got.Get("Content-Encoding"), "")
 		equal(t, "Operation-Location", got.Get("Operation-Location"), url+"/operations/1")
 		equal(t, "Link", got.Get("Link"),
 			"<"+strings.TrimPrefix(url, "http://"+b.address)+`/a>; rel="next", <https://cdn.test/v1/a>`)

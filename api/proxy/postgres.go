@@ -239,7 +239,7 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 		return nil, err
 	}
 	delete(params, "user")
-	for _, o := range pgOverrides("") {
+	for _, o := range pgVariables("", "") {
 		delete(params, o.parameter) // asyncpg and pgx send the URL parameters that they do not know
 	}
 	params["database"] = cmp.Or(params["database"], p.databases[0])

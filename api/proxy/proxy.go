@@ -55,7 +55,7 @@ type Endpoint struct {
 	Dir     string // directory that contains Local.Socket; empty for TCP
 	Address string // HOST:PORT, or the path of a Unix socket
 	Pass    string // the job's per-run password; empty if the listener requires none
-	// Getenv reads the environment that the job inherits. It may be nil.
+	// Getenv reads the job's environment, as far as it is known. It may be nil.
 	Getenv func(string) string
 }
 

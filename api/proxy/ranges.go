@@ -20,8 +20,11 @@ import (
 var (
 	// rangeHeaders select a range. Azure Storage prefers its own header to the standard one.
 	rangeHeaders = []string{"X-Ms-Range", "Range"}
-	// contentDigests are the headers that are computed from the bytes of one response's body.
-	contentDigests = []string{"Content-Md5", "Content-Digest", "X-Ms-Content-Crc64"}
+	// digestHeader matches the headers that servers compute from the bytes of one response's body.
+	// The digest of a short range would reveal its bytes. ETag stays: it is the same for
+	// all ranges (RFC 9110, section 15.3.7), and clients need it to detect that a file has changed.
+	digestHeader = regexp.MustCompile(
+		`(?i)^(Content-MD5|(Content-|Repr-)?Digest|X-Ms-Content-Crc64|X-Amz-Checksum-.*)$`)
 
 	singleRange  = regexp.MustCompile(`^bytes=(\d{0,18})-(\d{0,18})$`)
 	contentRange = regexp.MustCompile(`(?i)^\s*bytes[ =]\s*(\d{1,18})-(\d{1,18})/(\d{1,18}|\*)\s*$`)
@@ -93,7 +96,11 @@ func widenRange(values []string, margin int64) (widened string, want func(size i
 func (x *exchange) fetch() (response, error) {
 	name := ""
 	for _, candidate := range rangeHeaders {
-		if name == "" && x.out.Header[candidate] != nil && x.out.Method != http.MethodHead && x.scrub.margin() > 0 {
+		if x.out.Header[candidate] == nil {
+			continue
+		}
+		x.dropDigests = true
+		if name == "" && x.out.Method != http.MethodHead && x.scrub.margin() > 0 {
 			name = candidate
 		}
 	}
@@ -170,7 +177,6 @@ func (x *exchange) narrow(resp *http.Response, got part, want span) response {
 		_, size, _ := strings.Cut(resp.Header.Get("Content-Range"), "/")
 		resp.Header.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%s", want.first, want.last, size))
 		resp.Header.Set("Content-Length", fmt.Sprint(want.length()))
-		deleteHeaders(resp.Header, contentDigests...)
 		resp.ContentLength = want.length()
 	}
 	return response{resp, func(to io.Writer) error { return x.copySpan(to, resp, got, want) }}
@@ -262,7 +268,8 @@ func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response)
 			inHeader, hasRange = true, false
 		case inHeader && strings.EqualFold(field, "Content-Range"):
 			next, hasRange = parseContentRange(value)
-		case !inHeader && text != "" && text != boundary+"--", inHeader && text == "" && !hasRange:
+		case !inHeader && text != "" && text != boundary+"--", inHeader && text == "" && !hasRange,
+			digestHeader.MatchString(field):
 			return errRange
 		}
 		if _, err := to.Write(line); err != nil || readErr == io.EOF {

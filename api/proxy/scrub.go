@@ -17,13 +17,15 @@ const minScrubbed = 8
 // scrubber finds a secret value in data, and overwrites each match with asterisks.
 type scrubber struct {
 	forms   [][]byte         // the value's encodings, longest first
-	classes [classCount]bool // the classes of bytes that occur in the forms
+	values  [][]byte         // the value itself, which is also found with escapes and in UTF-16 and UTF-32
+	longest int              // maximum number of bytes other than NUL in a match
+	classes [classCount]bool // the classes of bytes that can occur in a match
 }
 
 // Classes of bytes. The timing of a stream can reveal which classes a secret uses, so they are
 // coarse.
 const (
-	classToken = iota // letters, digits, and the punctuation of common keys and their encodings
+	classToken = iota // letters, digits, the punctuation of common keys and escapes, and NUL
 	classPunctuation
 	classSpace
 	classControl
@@ -35,11 +37,11 @@ func classOf(b byte) int {
 	switch r := rune(b); {
 	case r > unicode.MaxASCII:
 		return classNonASCII
-	case unicode.IsControl(r):
+	case unicode.IsControl(r) && r != 0:
 		return classControl
 	case r == ' ':
 		return classSpace
-	case unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune(`-_.~+/=%\`, r):
+	case isAlphanumeric(b) || r == 0 || strings.ContainsRune(`-_.~+/=%\&#;`, r):
 		return classToken
 	}
 	return classPunctuation
@@ -60,34 +62,39 @@ func newScrubber(values ...[]byte) *scrubber {
 			clear(form)
 			continue
 		}
-		s.forms = append(s.forms, form)
+		s.forms, s.longest = append(s.forms, form), max(s.longest, len(form))
 	}
 	slices.SortFunc(s.forms, func(a, b []byte) int { return len(b) - len(a) })
 	s.classes[classToken] = true
 	for _, value := range values { // an encoding adds only bytes of classToken
+		escaped := len(value)
 		for _, b := range value {
-			s.classes[classOf(b)] = true
+			if s.classes[classOf(b)] = true; !isAlphanumeric(b) {
+				escaped += maxEscape - 1
+			}
+		}
+		if len(value) >= minScrubbed {
+			s.values, s.longest = append(s.values, bytes.Clone(value)), max(s.longest, escaped)
 		}
 	}
 	return s
 }
 
 func (s *scrubber) wipe() {
-	for _, form := range s.forms {
+	for _, form := range slices.Concat(s.forms, s.values) {
 		clear(form)
 	}
 }
 
-// margin returns how many bytes a match can extend before or after any one of its bytes.
-func (s *scrubber) margin() int {
-	if len(s.forms) == 0 {
-		return 0
-	}
-	return len(s.forms[0]) - 1
-}
+// margin returns how many bytes a match can extend before or after any one of its bytes. It
+// leaves room for a read in a scanner's buffer.
+func (s *scrubber) margin() int { return min(utf32Width*s.longest, len(bulkBuffer{})*3/4) }
 
 // mask overwrites each match in b, and calls found with its position and length.
 func (s *scrubber) mask(b []byte, found func(at, length int)) {
+	for _, value := range s.values {
+		maskEscaped(b, value, found)
+	}
 	for _, form := range s.forms {
 		for at := 0; ; at += len(form) {
 			next := bytes.Index(b[at:], form)
@@ -126,8 +133,14 @@ func (s *scrubber) inName(name string) bool {
 // their classes. That is usually the last word. The bytes are not compared with the secret:
 // otherwise a job could have the server echo guesses, and the delay would reveal which ones match.
 func (s *scrubber) undecided(b []byte) (n int) {
-	for n < min(len(b), s.margin()) && s.classes[classOf(b[len(b)-1-n])] {
-		n++
+	for left := s.longest - 1; left > 0 && n < min(len(b), s.margin()); n++ {
+		c := b[len(b)-1-n]
+		if !s.classes[classOf(c)] {
+			break
+		}
+		if c != 0 {
+			left--
+		}
 	}
 	return n
 }

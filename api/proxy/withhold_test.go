@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 )
 
@@ -112,8 +113,8 @@ func TestFailedDownloadResetsHTTP10(t *testing.T) {
 
 // A job gets no byte of the key by any range, and gets every range beside the key.
 func TestRangesRevealNoKey(t *testing.T) {
-	file := strings.Repeat(".", 150) + canary + strings.Repeat(".", 150)
-	first, last := 150, 150+len(canary)-1
+	file := strings.Repeat(".", 350) + canary + strings.Repeat(".", 350)
+	first, last := 350, 350+len(canary)-1
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
 		if azure := r.Header.Get("X-Ms-Range"); azure != "" {
 			r.Header.Set("Range", azure)
@@ -147,10 +148,10 @@ func TestRangesRevealNoKey(t *testing.T) {
 		}
 	}
 	for _, header := range [][]string{
-		{"Range", "bytes=150-155"}, {"Range", "bytes=0-1,3-4"}, {"X-Ms-Range", "none", "Range", "bytes=150-155"},
+		{"Range", "bytes=350-355"}, {"Range", "bytes=0-1,3-4"}, {"X-Ms-Range", "none", "Range", "bytes=350-355"},
 	} {
 		for _, method := range []string{"GET", "POST"} {
-			_, _, err := request(t, method, b.url+"/log?only=bytes=150-155", header...)
+			_, _, err := request(t, method, b.url+"/log?only=bytes=350-355", header...)
 			says(t, err, "the bytes around this range")
 		}
 	}
@@ -285,4 +286,97 @@ func TestKeyInAnyHeaderOrParameter(t *testing.T) {
 	says(t, err, "key=****")
 	server.Close()
 	says(t, raw(t, b, "GET /a", bearer), "no response from")
+}
+
+// A WSGI server reads Accept_Encoding as Accept-Encoding (PEP 3333; wsgiref of Python 3.11).
+func TestRemovedRequestHeaders(t *testing.T) {
+	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header) })
+	b := startBroker(t, build(t, "http", options, "allow", "* /**"), login("job", canary))
+	for header, want := range map[string]bool{
+		"Accept_Encoding: ": false, "accept.encoding: ": false, "Grpc-Accept-Encoding: ": false, "TE: ": false,
+		"Accept_Charset: ": false, "X_Ms_Range: ": false, "Sec_WebSocket_Extensions: ": false, "X_Host: ": false,
+		"Proxy: ": false, "Forwarded: ": false, "X-Forwarded-For: ": false, "Accept: a/b;Charset=IBM037;": false,
+		"Accept: a/b;charset=UTF-8;": true, "X-Hostname: ": true, "X-Host-Id: ": true, "Proxy-Name: ": true,
+	} {
+		equal(t, header, strings.Contains(raw(t, b, "POST /a", bearer, header+"marker"), "marker"), want)
+	}
+}
+
+// Gson writes "=" as \u003d, System.Text.Json writes "+" as \u002B, and urllib.parse.quote of
+// Python 3.11 escapes both but keeps "/". Servers take the charset of a response from Accept.
+func TestEscapedKeysAreMasked(t *testing.T) {
+	for _, key := range []string{"Ab3+xY9/kLm2Qw8rT5vZ1nC7pD4=", "/b3+xY9&kLm2Qw8%T5v", "3f2a9c0e7b1d4a68"} {
+		scrub := newScrubber([]byte(key))
+		for _, format := range []string{
+			`%c`, `\u%04x`, `\u%04X`, `\\u%04x`, `\x%02x`, `\%c`, `%%%02X`, `%%%02x`, `%%25%02X`, `&#%d;`, `&#x%04X;`,
+		} {
+			for _, escaped := range []string{"=", "+", "/", "+=", "&%", "+/=&%"} {
+				text := ""
+				for _, c := range key {
+					if strings.ContainsRune(escaped, c) {
+						text += fmt.Sprintf(format, c)
+					} else {
+						text += string(c)
+					}
+				}
+				for _, unit := range []string{"?", "?\x00", "\x00?", "?\x00\x00\x00", "\x00\x00\x00?"} {
+					encode := func(text string) (wide string) {
+						for _, c := range text {
+							wide += strings.Replace(unit, "?", string(c), 1)
+						}
+						return wide
+					}
+					var out strings.Builder
+					from := iotest.OneByteReader(strings.NewReader(encode("a " + text + " b")))
+					must(t, scrub.copy(&out, from, func(span) error { return nil }))
+					if want := encode("a " + strings.Repeat("*", len(text)) + " b"); out.String() != want {
+						t.Fatalf("%q in %q: got %q", text, unit, out.String())
+					}
+				}
+				other := strings.Replace(text, "3", "4", 1)
+				equal(t, "another key", scrub.text(other), other)
+			}
+		}
+	}
+}
+
+// Azure Blob Storage sends the Content-MD5 of a range (REST API, "Get Blob"). For one byte, that
+// reveals the byte.
+func TestRangesHaveNoDigests(t *testing.T) {
+	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
+		for _, name := range []string{"Content-MD5", "Digest", "X-Amz-Checksum-Crc32"} {
+			w.Header().Set(name, "checksum")
+		}
+		w.Header().Set("Etag", `"v1"`)
+		w.Header().Set("Trailer", "Content-Digest")
+		http.ServeContent(w, r, "", time.Time{}, strings.NewReader(strings.Repeat(".", 1000)))
+		w.Header().Set("Content-Digest", "checksum")
+	})
+	b := startBroker(t, build(t, "http", options), login("job", canary))
+	for _, method := range []string{"GET", "HEAD"} {
+		says(t, raw(t, b, method+" /models", bearer), "Content-Md5: checksum")
+		for _, header := range []string{
+			"Range: bytes=5-5", "Range: bytes= 5-5", "Range: bytes=1-1,5-5", "X-Ms-Range: 5",
+		} {
+			got := raw(t, b, method+" /models", bearer, header)
+			says(t, got, `Etag: "v1"`)
+			equal(t, method+" with "+header+" has a digest", strings.Contains(got, "checksum"), false)
+		}
+	}
+}
+
+// curl 7.88 with --http1.0 takes the end of a Unix socket's stream for the end of the body.
+func TestUnixSocketRejectsHTTP10(t *testing.T) {
+	p := build(t, "http", startAPI(t, false, func(http.ResponseWriter, *http.Request) {}))
+	b := startBroker(t, p, login("job", canary))
+	t.Chdir(t.TempDir()) // the full path may be too long for a socket
+	listen(t, "unix", "socket", func(conn net.Conn) { p.Serve(t.Context(), conn, Job{Source: b}) })
+	for version, want := range map[string]string{"1.0": " 505 ", "1.1": " 200 "} {
+		conn, err := net.Dial("unix", "socket")
+		must(t, err)
+		fmt.Fprintf(conn, "GET /models HTTP/%s\r\nHost: a\r\nConnection: close\r\n\r\n", version)
+		got, _ := io.ReadAll(conn)
+		conn.Close()
+		says(t, string(got), want)
+	}
 }

@@ -422,9 +422,11 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 	if err != nil {
 		return result{err: err}
 	}
-	values.WarnOfReferences(cfg.Argv, a.environ, first, "list it below variables", func(format string, args ...any) {
+	warn := func(format string, args ...any) {
 		a.log.Warn(strings.TrimPrefix(fmt.Sprintf(format, args...), "warning: "))
-	})
+	}
+	values.WarnOfReferences(cfg.Argv, a.environ, first, "list it below variables", warn)
+	values.WarnOfProxies(os.Getenv, first, warn, a.cfg.listeners()...)
 	supervisor := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer supervisor.Close()
 	status, err := supervise.Run(ctx, supervise.Config{

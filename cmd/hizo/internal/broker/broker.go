@@ -13,6 +13,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -56,6 +57,10 @@ const (
 // Broker proxies connections to upstream servers for one `hizo run` command or one agent. It is
 // safe for concurrent use.
 type Broker struct {
+	// Getenv reads the job's environment, whose settings the URLs of Resolve override. It defaults
+	// to os.Getenv. Set it before the first Resolve.
+	Getenv func(string) string
+
 	cfg Config
 	id  string
 
@@ -86,7 +91,7 @@ func New(cfg Config) *Broker {
 	cfg.maxOfUser, cfg.Dir = cmp.Or(cfg.maxOfUser, maxOfUser), sync.OnceValues(cfg.Dir)
 	b := &Broker{
 		cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1),
-		upstreams: map[name.Upstream]*upstream{},
+		upstreams: map[name.Upstream]*upstream{}, Getenv: os.Getenv,
 	}
 	b.resolved = map[name.ConnectReference]string{}
 	b.baseCtx, b.end = context.WithCancel(context.Background())

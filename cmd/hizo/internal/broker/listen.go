@@ -107,7 +107,7 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 	if err != nil {
 		return "", err
 	}
-	at.Getenv = os.Getenv
+	at.Getenv = b.Getenv
 	text := describe(u.protocol(), ref.Field, at)
 	if text == "" {
 		return "", fmt.Errorf("the protocol of the upstream %s has no field #%s: use #url", u.name, ref.Field)

@@ -1,6 +1,7 @@
 package values
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"net/netip"
@@ -62,6 +63,33 @@ func BypassProxy(env []string, set *Set, listeners ...string) []string {
 		env = append(env, name+"="+list)
 	}
 	return env
+}
+
+// WarnOfProxies warns about settings with which a client sends its HTTP requests for the job's
+// local listeners to a forward proxy, in spite of BypassProxy. getenv reads the job's variables
+// that are not in set.
+func WarnOfProxies(getenv func(string) string, set *Set, note func(format string, args ...any), listeners ...string) {
+	if !slices.ContainsFunc(set.WithParts(), func(v Value) bool {
+		return v.Brokered && !bytes.Contains(v.Bytes.Reveal(), []byte("postgresql"))
+	}) && !slices.ContainsFunc(listeners, func(l string) bool {
+		_, err := netip.ParseAddrPort(l)
+		return err == nil
+	}) {
+		return
+	}
+	get := func(name string) string {
+		if v, ok := set.Get(name); ok {
+			return string(v.Bytes.Reveal())
+		}
+		return getenv(name)
+	}
+	const effect = "so it would send requests for hizo's local ports, including the pass, to the proxy in"
+	if get("http_proxy") != "" && cmp.Or(get("no_proxy"), get("NO_PROXY")) == "*" {
+		note("warning: wget ignores no_proxy=*, %s http_proxy: unset http_proxy, or list hosts in no_proxy", effect)
+	}
+	if get("PIP_PROXY") != "" {
+		note("warning: pip can ignore no_proxy, %s PIP_PROXY: set https_proxy instead", effect)
+	}
 }
 
 // BypassProxyScript returns POSIX shell commands that do what BypassProxy does, for one IP address.

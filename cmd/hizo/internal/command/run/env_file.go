@@ -72,6 +72,7 @@ func (f *envFiles) variables() (out []variable, _ error) {
 		out = append(out, variable{name: v.Name, assignment: len(out) + 1})
 		switch {
 		case !values.Wanted(v.Literal):
+			out[len(out)-1].plain = v.Value
 			return v.Value, secretfile.Source{Path: path}.CheckValue(v.Name, v.Value)
 		case v.Err != nil:
 			return "", v.Err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
@@ -33,6 +34,20 @@ type runJob struct {
 
 func (j *runJob) hasFiles() bool {
 	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
+}
+
+// getenv returns a variable of the command as far as it is known before the values are fetched. It
+// returns `unresolved` for a variable of a flag or a file whose value comes from the cluster.
+func (j *runJob) getenv(name string) string {
+	switch i := slices.IndexFunc(j.vars, func(v variable) bool { return v.name == name }); {
+	case i >= 0 && j.vars[i].want != nil:
+		return unresolved
+	case i >= 0:
+		return j.vars[i].plain
+	case j.pristine:
+		return ""
+	}
+	return dotenv.Environ(j.inherited)[name]
 }
 
 // warnOfReferences warns about secret references (hizo://…) that the command would receive as

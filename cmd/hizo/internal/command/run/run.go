@@ -100,7 +100,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
-	source.Broker = b.Resolve
+	source.Broker, b.Getenv = b.Resolve, job.getenv
 	set, err := source.Fetch(s.Ctx)
 	if err == nil {
 		err = c.checkWindowsNames(job, set.Values)
@@ -109,6 +109,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	job.warnOfReferences(set, s.Note)
+	values.WarnOfProxies(job.getenv, set, s.Note)
 	if b.Active() && exposed != nil {
 		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
 	}

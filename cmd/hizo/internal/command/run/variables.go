@@ -25,7 +25,7 @@ const (
 // variable is a variable of the command's environment.
 type variable struct {
 	name  string
-	plain string       // literal value; used only if `want` is nil and `assignment` is 0
+	plain string       // literal value if `want` is nil; for a file, without the values from the cluster
 	want  *values.Want // secret, lease or encrypted variable to fetch
 	as    delivery
 
