@@ -217,23 +217,26 @@ func testSettings(t *testing.T, db *servertest.Postgres) {
 	servertest.ServersSuite(t)
 	settings := []string{
 		`default_transaction_read_only = on`, `default_transaction_isolation = serializable`,
-		`statement_timeout = 1`, `lock_timeout = 1`, `search_path = trap, pg_catalog, public`,
+		`lock_timeout = 1`, `search_path = trap, pg_catalog, public`,
 		`password_encryption = md5`, `client_encoding = SJIS`, `standard_conforming_strings = off`,
-		`DateStyle = 'SQL, DMY'`, `TimeZone = 'Pacific/Kiritimati'`, `exit_on_error = on`,
+		`DateStyle = 'SQL, DMY'`, `TimeZone = 'Pacific/Kiritimati'`,
 		`client_min_messages = debug5`, `synchronous_commit = off`,
 	}
 	db.Exec(t, `CREATE SCHEMA trap; GRANT USAGE ON SCHEMA trap TO PUBLIC;
 		CREATE FUNCTION trap.hashtextextended(text, int) RETURNS bigint LANGUAGE sql AS 'SELECT 1 / 0::bigint'`)
-	setAll := func(object string) string {
-		return `ALTER ` + object + ` SET ` + strings.Join(settings, `; ALTER `+object+` SET `) + `;`
+	setAll := func(object, more string) string {
+		return `ALTER ` + object + ` SET ` + strings.Join(append(settings, more), `; ALTER `+object+` SET `) + `;`
 	}
-	db.Exec(t, `CREATE DATABASE tuned`, setAll(`DATABASE tuned`))
+	// No session gets both of these: together, they can end it before its first statement is done.
+	const timeout, exit = `statement_timeout = 1`, `exit_on_error = on`
+	db.Exec(t, `CREATE DATABASE tuned`, setAll(`DATABASE tuned`, exit))
 	for _, c := range []struct {
 		name, statements, database string
 		own                        bool
 	}{
-		{"of the role", setAll(`ROLE $a`) + `GRANT $g TO $a; ALTER ROLE $a SET role = $g`, "postgres", true},
-		{"of the administrator", setAll(`ROLE $r`) + `GRANT $g TO $r; ALTER ROLE $r SET role = $g`, "postgres", false},
+		{"of the role", setAll(`ROLE $a`, timeout) + `GRANT $g TO $a; ALTER ROLE $a SET role = $g`, "postgres", true},
+		{"of the administrator", setAll(`ROLE $r`, timeout) + `GRANT $g TO $r; ALTER ROLE $r SET role = $g`,
+			"postgres", false},
 		{"of a lease administrator", `GRANT hizo_leases TO $r; ALTER ROLE $r SET role = hizo_leases`, "postgres", false},
 		{"of the database", "", "tuned", false},
 	} {
