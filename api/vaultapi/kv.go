@@ -31,6 +31,13 @@ const jobHint = "a job gets its values from `hizo agent`, which serves this API 
 func (h *handler) kv(ctx context.Context, r request) (resp *wire.Response, err error) {
 	vault, kind, path, err := r.KV()
 	if err == nil {
+		isSecret := h.isSecret
+		if r.Verb == http.MethodDelete || kind == "delete" || kind == "destroy" {
+			isSecret = h.isSecretOrDenied
+		}
+		err = r.CheckUnambiguous(ctx, isSecret, h.isFolder)
+	}
+	if err == nil {
 		resp, err = h.routeKV(ctx, r, vault, kind, path)
 	}
 	// Report a missing secret only in a vault that exists. Any other path may belong to a secrets
@@ -38,6 +45,9 @@ func (h *handler) kv(ctx context.Context, r request) (resp *wire.Response, err e
 	if wire.IsNotFound(err) || status.Code(err) == codes.NotFound {
 		switch failed := h.findVault(ctx, vault, "look for the vault"); status.Code(failed) {
 		case codes.OK, codes.PermissionDenied:
+			if kind == wire.KindV1 {
+				err = r.Missing()
+			}
 		case codes.NotFound:
 			err = wire.Invalid("no vault is named %s, and Hizo has no secrets engine other than KV: see `hizo vault list`", vault)
 		default:
@@ -136,6 +146,34 @@ func (h *handler) isSecret(ctx context.Context, vault, path string) (bool, error
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// isSecretOrDenied is like isSecret, but fails with status 403 if the caller is not allowed to find
+// out. Deletions use it, so that they never go ahead on a path that might be ambiguous.
+func (h *handler) isSecretOrDenied(ctx context.Context, vault, path string) (bool, error) {
+	_, err := h.versions(ctx, vault, path)
+	switch {
+	case wire.IsNotFound(err):
+		return false, nil
+	case status.Code(err) == codes.PermissionDenied:
+		return false, wire.Denied(messageOf(err) + "; to delete without this permission, use the mount " + vault +
+			", as in `vault kv delete -mount=" + vault + " PATH`")
+	}
+	return err == nil, err
+}
+
+// isFolder reports whether a folder has a secret, and the caller is allowed to list the vault.
+func (h *handler) isFolder(ctx context.Context, vault, path string) (bool, error) {
+	if len(path) == name.MaxPath { // no longer path exists, and List would reject the prefix
+		return false, nil
+	}
+	page, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{
+		Vault: vault, Prefix: path + "/", Limit: 1, Reason: "look for the folder",
+	})
+	if code := status.Code(err); code == codes.NotFound || code == codes.PermissionDenied {
+		return false, nil
+	}
+	return len(page.GetItems()) > 0, err
 }
 
 func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.VersionsResponse, error) {

@@ -42,13 +42,53 @@ func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("LIST team/kv/metadata", 200, `{"keys":["db"]}`)
 	alice.want("LIST team/", 200, `{"keys":["db","kv/"]}`)
 	alice.want("GET sys/internal/ui/mounts/team/kv", 200, `"path":"team/kv/"`)
-	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/"`)
+	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/kv/db/"`)
 	alice.want(`PUT team/kv/db {"password":"b"}`, 405, "version 2")
 	alice.want("DELETE team/kv/data/db", 204)
 	alice.want("GET team/kv/db", 404, none)
 
 	c.Put("team", "config", "password", "c")
 	alice.want("GET team/config", 400, "team/data/config")
+}
+
+// The Vault 2.0.1 CLI appends its argument to the mount that the lookup of -mount returns, and
+// `vault read` and `vault delete` send their path unchanged (observed). hvac 2.4.0 reads a mount's
+// settings at MOUNT/config.
+func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
+	c.Vault("two")
+	for _, path := range strings.Fields("kv m m/metadata m/data m/destroy x/db x/data/db x/metadata/db app/config") {
+		c.Put("two", path, "path", path)
+	}
+	const lookup = "GET sys/internal/ui/mounts/two/"
+	alice.want(lookup+"kv", 200, `"path":"two/kv/"`)
+	alice.want(lookup+"x/data/db", 200, `"path":"two/x/"`)
+	for _, line := range []string{
+		lookup + "x/data", "GET two/x/data/db", "GET two/m/metadata", "LIST two/x/metadata", "DELETE two/m/data",
+		`PUT two/x/data/db {"data":{"a":"b"}}`, `PUT two/m/destroy {"versions":[1]}`, "DELETE two/m/metadata",
+	} {
+		alice.want(line, 400, "ambiguous")
+	}
+	// This caller cannot see whether the other secret exists, and must not learn it.
+	narrow := alice.as(c.User("carol", "SecurityEngineer").Token)
+	c.Workload("unused", `forbid(principal == Hizo::User::"carol", action == Hizo::Action::"versions",
+		resource in Hizo::Vault::"two") when { resource.path like "*/*" };`)
+	for _, path := range []string{"m", "kv"} {
+		narrow.want("GET two/"+path+"/metadata", 200)
+		narrow.want("DELETE two/"+path+"/data", 403, "-mount=two")
+	}
+	narrow.want("DELETE two/data/kv", 204)
+	alice.want("DELETE two/kv/metadata", 204)
+	for _, path := range []string{"m", "m/metadata", "x/db", "x/data/db"} {
+		alice.want("GET two/data/"+path, 200, `{"path":"`+path+`"}`)
+	}
+
+	for _, path := range strings.Fields("kv/config database/creds/ro a/static-creds/ro transit/keys/k pki/cert/ca") {
+		alice.want("GET two/"+path, 400, "unsupported")
+	}
+	for _, path := range strings.Fields("data/kv/config kv/data/creds/ro config/key keys/k myconfig") {
+		alice.want("GET two/"+path, 404, none)
+	}
+	alice.want("GET two/app/config", 200)
 }
 
 // After each apply, Terraform's Vault provider 5.9.0 plans a change for a setting that it reads back

@@ -58,7 +58,7 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.MountLookup(vault, path, func() (bool, error) { return h.isSecret(ctx, vault, path) })
+	return wire.MountLookup(ctx, vault, path, h.isFolder)
 }
 
 // mounts lists the vaults.

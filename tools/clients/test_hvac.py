@@ -197,7 +197,7 @@ class AtAgent(unittest.TestCase):
         self.assertEqual(v1.read_secret("db", "group")["data"], {"path": "db"})
         self.assertEqual(v1.list_secrets("", "group")["data"]["keys"], ["config", "db", "kv/"])
         self.assertRaisesRegex(InvalidRequest, "group/data/config", v1.read_secret, "config", "group")
-        for path, mount in {"group/kv": "group/kv/", "group/kv/db": "group/", "group/d": "group/d/"}.items():
+        for path, mount in {"group/kv": "group/kv/", "group/kv/db": "group/kv/db/", "group/d": "group/d/"}.items():
             self.assertEqual(self.client.read("sys/internal/ui/mounts/" + path)["data"]["path"], mount)
         self.assertLessEqual({"group/", "ml/"}, self.client.sys.list_mounted_secrets_engines()["data"].keys())
 

@@ -1,7 +1,9 @@
 package wire
 
 import (
+	"context"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -64,6 +66,52 @@ func (r Request) KV() (vault, kind, path string, err error) {
 	return "", "", "", Invalid("%v", err)
 }
 
+// Exists reports whether a valid path names a secret, or a folder. It must not return true unless
+// the caller has permission to find that out.
+type Exists func(ctx context.Context, vault, path string) (bool, error)
+
+// CheckUnambiguous returns a 400 error if a KV request has two meanings. For example,
+// team/x/data/db is the secret x/db in KV version 2, and the secret x/data/db in version 1. The
+// request is rejected if the latter exists. A path whose second segment names an endpoint always
+// means version 2, so that every secret stays reachable.
+func (r Request) CheckUnambiguous(ctx context.Context, isSecret, isFolder Exists) error {
+	vault, literal, _ := strings.Cut(r.Path, "/")
+	switch {
+	case slices.IndexFunc(strings.Split(literal, "/"), isKind) <= 0:
+		return nil
+	case r.Verb == MethodList:
+		return rejectExisting(ctx, vault, literal, isFolder)
+	}
+	return rejectExisting(ctx, vault, literal, isSecret)
+}
+
+// rejectExisting returns a 400 error if a path that contains the name of an endpoint exists.
+func rejectExisting(ctx context.Context, vault, path string, exists Exists) error {
+	if _, err := name.Path(path); err == nil {
+		if found, err := exists(ctx, vault, path); !found {
+			return err
+		}
+		return Invalid("%s/%s is ambiguous: it exists, and it contains the name of a KV version 2 endpoint; "+
+			"use version 2 with the mount %[1]s, as in `vault kv get -mount=%[1]s PATH`", vault, path)
+	}
+	return nil
+}
+
+// otherEndpoint matches a mount's settings, and common reads of Vault's other secrets engines. Names
+// that are also common in KV paths, such as keys/NAME, match only below the engine's default mount.
+var otherEndpoint = regexp.MustCompile(`/(config|(creds|static-creds?|static-roles|sts)/[^/]+)$|` +
+	`(^|/)(aws|database|pki|ssh|totp|transit)/(ca|certs?|code|config|crl|export|issuers?|keys|roles)(/|$)`)
+
+// Missing returns the error for a KV version 1 request that found nothing. It is NotFound, unless
+// the client probably meant an endpoint that Hizo does not have.
+func (r Request) Missing() *Error {
+	if otherEndpoint.MatchString(r.Path) {
+		return Invalid("no such secret, or an unsupported path: Hizo has no secrets engine other than KV, " +
+			"and has settings only at VAULT/config")
+	}
+	return NotFound()
+}
+
 // AmbiguousConfig returns the error for a read of VAULT/config if the vault has a secret named
 // "config". A client of KV version 1 means that secret, and a client of version 2 the settings.
 func AmbiguousConfig(vault string) *Error {
@@ -78,24 +126,25 @@ func (r Request) Mount() (vault, path string, ok bool) {
 	return vault, path, ok
 }
 
-// MountLookup returns the response to a request to MountsPath. It calls isSecret to find out
-// whether the path names a secret that the caller can see.
+// MountLookup returns the response to a request to MountsPath.
 //
 // `vault kv get -mount=team/kv db` looks up team/kv, and appends db to whichever mount it gets. The
-// mount team/ would make it read team/db. Therefore a path that is not a secret is reported as a
-// mount of its own, and everything that the client appends stays below that path.
-func MountLookup(vault, path string, isSecret func() (bool, error)) (*Response, error) {
+// mount team/ would make it read team/db. `vault kv get team/kv` sends the same lookup. Therefore
+// every path is reported as a mount of its own, even if it is a secret, and everything that the
+// client appends stays below that path.
+//
+// A mount cannot contain the name of an endpoint, so it ends before that segment. If such a path is
+// a folder, the client may be using it as a mount, and the lookup fails with status 400.
+func MountLookup(ctx context.Context, vault, path string, isFolder Exists) (*Response, error) {
 	folder := strings.Split(path, "/")
 	if i := slices.IndexFunc(folder, isKind); i >= 0 {
+		if err := rejectExisting(ctx, vault, path, isFolder); err != nil {
+			return nil, err
+		}
 		folder = folder[:i]
 	}
 	mount := Mount(vault)
 	if path != "" && len(folder) > 0 {
-		if _, err := name.Path(path); err == nil {
-			if found, err := isSecret(); found || err != nil {
-				return &Response{Data: mount}, err
-			}
-		}
 		mount["path"] = vault + "/" + strings.Join(folder, "/") + "/"
 	}
 	return &Response{Data: mount}, nil

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"context"
 	"net/http"
 	"path"
 	"strings"
@@ -9,10 +10,14 @@ import (
 
 // The Vault 2.0.1 CLI looks up the path or the -mount flag, and then requests MOUNT/data/REST
 // (command/kv_get.go and kv_helpers.go). Every path must reach the secret that it names, whether or
-// not that secret exists. So must every folder that is used as -mount.
+// not that secret exists. So must every folder that is used as -mount, unless its lookup fails.
 func TestMountLookupLeadsToTheNamedSecret(t *testing.T) {
 	lookup := func(asked string, exists bool) string {
-		resp, _ := MountLookup("ml", asked, func() (bool, error) { return exists, nil })
+		resp, err := MountLookup(t.Context(), "ml", asked,
+			func(context.Context, string, string) (bool, error) { return exists, nil })
+		if err != nil {
+			return ""
+		}
 		return resp.Data.(Object)["path"].(string)
 	}
 	check := func(mount, rest, want string) {
@@ -31,14 +36,16 @@ func TestMountLookupLeadsToTheNamedSecret(t *testing.T) {
 		}
 	}
 	for _, p := range paths {
-		for _, exists := range []bool{false, true} {
-			mount := lookup(p, exists)
-			check(mount, strings.TrimPrefix("ml/"+p+"/", mount), p)
+		mount := lookup(p, false)
+		check(mount, strings.TrimPrefix("ml/"+p+"/", mount), p)
+		if mount := lookup(p, true); mount != "" {
+			check(mount, "db", p+"/db")
 		}
 	}
 	for _, folder := range []string{"kv", "a/b/c", "config"} {
 		for _, p := range paths {
 			check(lookup(folder, false), p, folder+"/"+p)
+			check(lookup(folder, true), p, folder+"/"+p)
 		}
 	}
 }

@@ -149,7 +149,7 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 		}
 		// Mount information needs no permission check. Permissions are checked when the client goes
 		// on to read a secret.
-		return wire.MountLookup(vault, path, func() (bool, error) { return v.isSecret(r.Context(), vault, path) })
+		return wire.MountLookup(r.Context(), vault, path, v.isFolder)
 	}
 	return v.kv(r.Context(), req)
 }

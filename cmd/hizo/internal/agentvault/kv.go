@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -17,6 +18,9 @@ import (
 // kv serves the reads of Vault's key/value secrets engine.
 func (v *Handler) kv(ctx context.Context, req wire.Request) (resp *wire.Response, err error) {
 	vault, kind, path, err := req.KV()
+	if err == nil {
+		err = req.CheckUnambiguous(ctx, v.isSecret, v.isFolder)
+	}
 	if err == nil {
 		resp, err = v.routeKV(ctx, req, kind, name.Resource{Vault: vault, Path: path})
 	}
@@ -35,6 +39,9 @@ func (v *Handler) kv(ctx context.Context, req wire.Request) (resp *wire.Response
 			", and Hizo has no secrets engine other than KV: grant a secret with `hizo pipeline env set`")
 	case hidden:
 		v.logOnce(slog.LevelInfo, "reported a denied read as missing (vault_api.denied_as_missing)", err)
+	}
+	if kind == wire.KindV1 {
+		return nil, req.Missing()
 	}
 	return nil, wire.NotFound()
 }
@@ -154,4 +161,10 @@ func (v *Handler) isSecret(ctx context.Context, vault, path string) (bool, error
 	last, size := utf8.DecodeLastRuneInString(path)
 	next, err := v.nextInjectable(ctx, vault+"/"+path[:len(path)-size]+string(last-1)+string(utf8.MaxRune))
 	return next.GetVault() == vault && next.GetPath() == path, err
+}
+
+// isFolder reports whether a folder has a secret that the agent can inject.
+func (v *Handler) isFolder(ctx context.Context, vault, path string) (bool, error) {
+	next, err := v.nextInjectable(ctx, vault+"/"+path+"/")
+	return next.GetVault() == vault && strings.HasPrefix(next.GetPath(), path+"/"), err
 }
