@@ -79,7 +79,7 @@ class Migration(unittest.TestCase):
             "old/": "write with version 2", "old/data/x": "at old/data/data/x", "old/config": "at old/data/config",
             "old/x": "old/data/x would get it", "new/": "version numbers differ", "settings of new/": "max_versions",
             "all/v2/": "the mount is all", "all/metadata/": "put metadata/ before", "Upper/db": 'import VAULT "Upper/"',
-            "new/a@b": 'import new/PATH "new/a@b"',
+            "new/a@b": 'import new/PATH "new/a@b"', "all/v2/x": "because of all/v2/data/x",
         }.items():
             self.assertIn(note, told.get(what, ""), rows)
 
@@ -105,7 +105,7 @@ class Migration(unittest.TestCase):
                 "read -field=name old/db": "old/db", "kv get -mount=all/mistyped db": "No value found",
             }.items():
                 self.assertIn(shows, self.shell(f"VAULT_ADDR={url} VAULT_CACERT={CA} VAULT_TOKEN={TOKEN} vault {command} || true"))
-        self.assertGreater(same, 60)
+        self.assertEqual(same, 58)
 
         self.assertRegex(self.shell("hizo secret import upper Upper/ --from vault"), "clients of Upper/ +replace this prefix with upper/")
         self.assertIn("unset VAULT_NAMESPACE", self.shell("VAULT_NAMESPACE=team hizo secret import new --from vault"))

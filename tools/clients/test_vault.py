@@ -2,7 +2,7 @@ import json
 import sys
 import unittest
 
-from cluster import CA, DIR, HERE, TOKEN, fail_over, follower, run
+from cluster import CA, DIR, HERE, TOKEN, agent, fail_over, follower, hizo, run, store
 
 
 class Vault(unittest.TestCase):
@@ -18,6 +18,23 @@ class Vault(unittest.TestCase):
         ]:
             with self.subTest(command):
                 self.assertIn(shows, run("vault", *command.split(), VAULT_ADDR=server, VAULT_CACERT=CA, VAULT_TOKEN=TOKEN))
+
+    def test_no_other_secret(self):
+        """The Vault 2.0.1 CLI looks up -mount as it looks up a secret, and appends its argument to the result."""
+        hizo("vault create two")
+        for i, path in enumerate(["kv", "kv/db", "db", "leaf", "x/db", "x/data/db"]):
+            store(f"two/{path}", {"path": path})
+            hizo(f"pipeline env set ml/train TWO_{i}=hizo://two/{path}#path")
+        for url in follower(), agent(denied_as_missing=True):
+            for command, shows in {
+                "kv get -field=path -mount=two/kv db": "^kv/db$", "kv get -field=path two/kv": "^kv$",
+                "kv get -mount=two/leaf db": "No value found", "kv get -mount=two/x/data db": "ambiguous",
+                "read two/x/data/db": "ambiguous", "kv get -field=path -mount=two x/data/db": "^x/data/db$",
+                "read two/kv/config": "unsupported", "read two/database/creds/ro": "unsupported",
+            }.items():
+                with self.subTest(command):
+                    printed = run("sh", "-c", f"vault {command} 2>&1 || true", VAULT_ADDR=url, VAULT_CACERT=CA, VAULT_TOKEN=TOKEN)
+                    self.assertRegex(printed, shows)
 
     def test_command_line(self):
         worker = ["bash", HERE / "worker.sh"]
