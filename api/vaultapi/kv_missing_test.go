@@ -42,7 +42,7 @@ func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("LIST team/kv/metadata", 200, `{"keys":["db"]}`)
 	alice.want("LIST team/", 200, `{"keys":["db","kv/"]}`)
 	alice.want("GET sys/internal/ui/mounts/team/kv", 200, `"path":"team/kv/"`)
-	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/kv/db/"`)
+	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/"`)
 	alice.want(`PUT team/kv/db {"password":"b"}`, 405, "version 2")
 	alice.want("DELETE team/kv/data/db", 204)
 	alice.want("GET team/kv/db", 404, none)
@@ -60,7 +60,8 @@ func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 		c.Put("two", path, "path", path)
 	}
 	const lookup = "GET sys/internal/ui/mounts/two/"
-	alice.want(lookup+"kv", 200, `"path":"two/kv/"`)
+	alice.with("X-Vault-Request", "true").want(lookup+"kv", 200, `"path":"two/kv/"`)
+	alice.want(lookup+"m", 200, `"path":"two/m/"`)
 	alice.want(lookup+"x/data/db", 200, `"path":"two/x/"`)
 	for _, line := range []string{
 		lookup + "x/data", "GET two/x/data/db", "GET two/m/metadata", "LIST two/x/metadata", "DELETE two/m/data",

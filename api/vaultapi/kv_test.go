@@ -146,10 +146,9 @@ func recorded(t *testing.T, c *apitest.Cluster, action, decision, reason string)
 
 func testMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "a/b", "k", "v")
-	for _, path := range []string{"ml", "ml/", "ml/data/a"} {
+	for _, path := range []string{"ml", "ml/", "ml/a/b", "ml/data/a"} {
 		alice.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`, `"options":{"version":"2"}`, `"type":"kv"`)
 	}
-	alice.want("GET sys/internal/ui/mounts/ml/a/b", 200, `"path":"ml/a/b/"`)
 	alice.want("GET sys/internal/ui/mounts/absent/a", 403)
 	alice.want("GET sys/mounts", 200, `"data":{"ml/":{`, `,"ml/":{`)
 	alice.want("GET sys/mounts", 200, `"uuid":"`) // required by vaultrs 0.8.0 (MountResponse)

@@ -41,7 +41,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 // sys serves the endpoint that looks up which mount holds a path. It never returns 404, because
 // clients would conclude that the mount is KV version 1.
 func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
-	vault, path, ok := r.Mount()
+	vault, _, ok := r.Mount()
 	if !ok || r.Verb != http.MethodGet {
 		return nil, unsupported(r)
 	}
@@ -58,7 +58,7 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.MountLookup(ctx, vault, path, h.isFolder)
+	return r.MountLookup(ctx, h.isSecret, h.isFolder)
 }
 
 // mounts lists the vaults.

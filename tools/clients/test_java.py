@@ -7,7 +7,7 @@ from cluster import AGENT, AGENT_LOGS, CA, DIR, TOKEN, agent, dev, follower, hiz
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 TRUST = [f"-Djavax.net.ssl.trustStore={DIR}/trust.p12", "-Djavax.net.ssl.trustStorePassword=changeit"]
 # The contexts orders/prod and application do not exist, and Spring asks for them all the same.
-SECRETS = {"spring/orders": {"db.password": "s3cret", "kafka.servers[0]": "k0"}, "spring/kv/mail": {"smtp": "m"}}
+SECRETS = {"spring/orders": {"db.password": "s3cret", "kafka.servers[0]": "k0"}, "spring/kv/mail": {"smtp": "m", "data": "d"}}
 PROPERTIES = {key: value for secret in SECRETS.values() for key, value in secret.items()}
 
 

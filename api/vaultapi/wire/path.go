@@ -97,8 +97,8 @@ func rejectExisting(ctx context.Context, vault, path string, exists Exists) erro
 	return nil
 }
 
-// otherEndpoint matches a mount's settings, and common reads of Vault's other secrets engines. Names
-// that are also common in KV paths, such as keys/NAME, match only below the engine's default mount.
+// otherEndpoint matches a mount's settings, and common reads of Vault's other secrets engines.
+// Names that are also common in KV paths, such as keys/NAME, match only below an engine's name.
 var otherEndpoint = regexp.MustCompile(`/(config|(creds|static-creds?|static-roles|sts)/[^/]+)$|` +
 	`(^|/)(aws|database|pki|ssh|totp|transit)/(ca|certs?|code|config|crl|export|issuers?|keys|roles)(/|$)`)
 
@@ -130,18 +130,30 @@ func (r Request) Mount() (vault, path string, ok bool) {
 //
 // `vault kv get -mount=team/kv db` looks up team/kv, and appends db to whichever mount it gets. The
 // mount team/ would make it read team/db. `vault kv get team/kv` sends the same lookup. Therefore
-// every path is reported as a mount of its own, even if it is a secret, and everything that the
-// client appends stays below that path.
+// the CLI gets every path as a mount of its own, even if it is a secret, and everything that it
+// appends stays below that path. Other clients get the vault for a secret that is not also a
+// folder, because Spring Vault 4.1.2 misreads a field named "data" if the secret is its own mount.
 //
 // A mount cannot contain the name of an endpoint, so it ends before that segment. If such a path is
 // a folder, the client may be using it as a mount, and the lookup fails with status 400.
-func MountLookup(ctx context.Context, vault, path string, isFolder Exists) (*Response, error) {
+func (r Request) MountLookup(ctx context.Context, isSecret, isFolder Exists) (*Response, error) {
+	vault, path, _ := r.Mount()
 	folder := strings.Split(path, "/")
 	if i := slices.IndexFunc(folder, isKind); i >= 0 {
 		if err := rejectExisting(ctx, vault, path, isFolder); err != nil {
 			return nil, err
 		}
 		folder = folder[:i]
+	} else if _, err := name.Path(path); err == nil && !r.maybeCLI {
+		found, err := isSecret(ctx, vault, path)
+		if found {
+			if found, err = isFolder(ctx, vault, path); !found {
+				folder = nil
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
 	mount := Mount(vault)
 	if path != "" && len(folder) > 0 {

@@ -13,8 +13,8 @@ import (
 // not that secret exists. So must every folder that is used as -mount, unless its lookup fails.
 func TestMountLookupLeadsToTheNamedSecret(t *testing.T) {
 	lookup := func(asked string, exists bool) string {
-		resp, err := MountLookup(t.Context(), "ml", asked,
-			func(context.Context, string, string) (bool, error) { return exists, nil })
+		probe := func(context.Context, string, string) (bool, error) { return exists, nil }
+		resp, err := Request{Path: MountsPath + "ml/" + asked, maybeCLI: true}.MountLookup(t.Context(), probe, probe)
 		if err != nil {
 			return ""
 		}

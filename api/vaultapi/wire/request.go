@@ -15,6 +15,8 @@ type Request struct {
 	Verb  string // HTTP method; PUT is reported as POST, and GET with ?list=true as MethodList
 	Path  string // URL-decoded path below /v1/, without a trailing slash
 	Query url.Values
+
+	maybeCLI bool // has the X-Vault-Request header, which the Vault and OpenBao CLIs always send
 }
 
 // Parse parses the method, the URL and the headers. It rejects paths that are not canonical, and
@@ -64,7 +66,8 @@ func Parse(r *http.Request) (Request, error) {
 				`the path must not contain "//", "." or "..", and only a list may end with a slash`)
 		}
 	}
-	return Request{Verb: verb, Path: path, Query: query}, checkHeaders(r.Header)
+	maybeCLI := r.Header.Get("X-Vault-Request") != ""
+	return Request{Verb: verb, Path: path, Query: query, maybeCLI: maybeCLI}, checkHeaders(r.Header)
 }
 
 func checkHeaders(header http.Header) error {

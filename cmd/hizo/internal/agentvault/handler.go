@@ -133,7 +133,7 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 	if given := wire.TokenOf(r); given != "" {
 		token.Text = given
 	}
-	vault, path, asksMount := req.Mount()
+	vault, _, asksMount := req.Mount()
 	switch {
 	case req.Path == "auth/token/lookup-self":
 		return token.Lookup(now), nil
@@ -149,7 +149,7 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 		}
 		// Mount information needs no permission check. Permissions are checked when the client goes
 		// on to read a secret.
-		return wire.MountLookup(r.Context(), vault, path, v.isFolder)
+		return req.MountLookup(r.Context(), v.isSecret, v.isFolder)
 	}
 	return v.kv(r.Context(), req)
 }

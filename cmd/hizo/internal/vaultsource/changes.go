@@ -52,7 +52,8 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 		c.Add(s.Mount, fmt.Sprintf("secrets keep their paths; for settings and in sys/mounts, the mount is %s", vault))
 		// The secret team/kv/data/x makes the API path of team/kv/x ambiguous.
 		if endpoint, other := resolve(s.Path); strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
-			c.Add(other, fmt.Sprintf("because of %s, use the mount %s, and put %s before the path", s.Path, vault, folder))
+			c.Add(other, fmt.Sprintf("because of %s, use the mount %s, and put %s before the path",
+				s.Path, vault, folder))
 		}
 	} else {
 		c.Add(s.Mount, fmt.Sprintf("use the mount %s, and put %s before each path", vault, folder))
