@@ -21,7 +21,7 @@ func TestKV(t *testing.T) {
 		"list":   testList,
 		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata,
 		"capabilities": testCapabilities, "missing": testOnlySecretsAreMissing, "other mounts": testOtherMounts,
-		"settings": testSettingsAreReadBack,
+		"settings": testSettingsAreReadBack, "ambiguous": testAmbiguousPaths,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
