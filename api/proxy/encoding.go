@@ -154,8 +154,8 @@ type encodedSearch struct {
 // search reads a stream to its end, and searches it and its decodings. It calls `cleared` with the
 // number of bytes at the start of the stream that hold no part of the key.
 func (s *encodedSearch) search(from io.Reader, codings []string, cleared func(int64) error) error {
-	masked := s.scrub.scan(from, s.withhold)
-	defer masked.close()
+	masked := s.scrub.Scan(from, s.withhold)
+	defer masked.Close()
 	in := &decoderInput{from: bufio.NewReaderSize(masked, 64<<10), cleared: cleared}
 	var decoder io.Reader
 	for ; decoder == nil && in.position.in == 0 && len(codings) > 0; codings = codings[1:] {

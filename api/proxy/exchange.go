@@ -16,6 +16,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/api/proxy/internal/redact"
+
 	"github.com/hizo/hizo/crypto/secret"
 )
 
@@ -47,7 +49,7 @@ type exchange struct {
 	// The following fields belong to the current credential.
 	ctx       context.Context
 	user, key secret.Bytes
-	scrub     *scrubber
+	scrub     *redact.Scrubber
 
 	dropDigests bool // the request has a range, or the body is rewritten; see digestHeader
 	started     bool // the job has received the response's headers
@@ -87,7 +89,7 @@ func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, stat
 	defer context.AfterFunc(ctx, func() { _ = x.conn.Close() })()
 	x.ctx, x.user = ctx, c.Fields["username"]
 	x.scrub = x.scrubber(x.user, x.key)
-	defer x.scrub.wipe()
+	defer x.scrub.Wipe()
 
 	resp, err := x.fetch()
 	if err != nil {
@@ -123,7 +125,7 @@ func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, stat
 
 // String names the request in messages.
 func (x *exchange) String() string {
-	return fmt.Sprintf("%s %.200q", x.in.Method, x.scrub.text(x.path))
+	return fmt.Sprintf("%s %.200q", x.in.Method, x.scrub.Text(x.path))
 }
 
 // scrubError masks the key in an error, which may quote a malformed response.
@@ -203,14 +205,14 @@ func (x *exchange) whole(resp *http.Response) response {
 		if x.isDownload(resp) {
 			found = x.withhold
 		}
-		return response{resp, func(to io.Writer) error { return x.scrub.copy(to, resp.Body, found) }}
+		return response{resp, func(to io.Writer) error { return x.scrub.Copy(to, resp.Body, found) }}
 	}
 	resp.ContentLength, x.dropDigests = -1, true
 	deleteHeaders(resp.Header, "Content-Length", "Accept-Ranges", "Content-Encoding")
 	return response{resp, func(to io.Writer) error {
 		return x.decode(resp.Body, codings, func(page io.Reader) error {
-			masked := x.scrub.scan(page, found)
-			defer masked.close()
+			masked := x.scrub.Scan(page, found)
+			defer masked.Close()
 			return rewrite(to, masked)
 		})
 	}}
@@ -243,13 +245,13 @@ func (x *exchange) isDownload(resp *http.Response) bool {
 }
 
 // withhold reports a match of the key, and fails the response.
-func (x *exchange) withhold(span) error {
+func (x *exchange) withhold(redact.Match) error {
 	x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, so the request has failed", x))
 	return errWithheld
 }
 
 // reportMask reports a match of the key, once for each response, and lets the response continue.
-func (x *exchange) reportMask(span) error {
+func (x *exchange) reportMask(redact.Match) error {
 	if !x.masked {
 		x.masked = true
 		x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, which was masked", x))
@@ -259,9 +261,9 @@ func (x *exchange) reportMask(span) error {
 
 // scrubText masks the key in a text from the server, and reports it.
 func (x *exchange) scrubText(text string) string {
-	masked := x.scrub.text(text)
+	masked := x.scrub.Text(text)
 	if masked != text {
-		_ = x.reportMask(span{}) // never fails
+		_ = x.reportMask(redact.Match{}) // never fails
 	}
 	return masked
 }
@@ -270,8 +272,8 @@ func (x *exchange) scrubText(text string) string {
 func (x *exchange) responseHeader(from http.Header) http.Header {
 	header := make(http.Header, len(from))
 	for name, values := range from {
-		if x.scrub.inName(name) {
-			_ = x.reportMask(span{}) // never fails
+		if x.scrub.InName(name) {
+			_ = x.reportMask(redact.Match{}) // never fails
 			continue
 		}
 		if x.dropDigests && digestHeader.MatchString(name) {

@@ -22,6 +22,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/api/proxy/internal/redact"
+
 	"golang.org/x/net/http/httpguts"
 	"golang.org/x/text/unicode/norm"
 
@@ -30,7 +32,7 @@ import (
 )
 
 const (
-	maxKey    = 8 << 10   // maximum API key size in bytes; each encoding of the key must fit into a bulkBuffer
+	maxKey    = 8 << 10   // maximum API key size in bytes; see redact.New
 	maxReplay = 256 << 10 // maximum bytes of a request body that are buffered for a retry
 )
 
@@ -477,14 +479,14 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 }
 
 // scrubber returns a scrubber for the API key, and for the form in which the server receives it.
-func (h *httpAPI) scrubber(user, key secret.Bytes) *scrubber {
+func (h *httpAPI) scrubber(user, key secret.Bytes) *redact.Scrubber {
 	switch {
 	case h.basicAuth:
-		return newScrubber(key.Reveal(), h.basic(user, key))
+		return redact.New(key.Reveal(), h.basic(user, key))
 	case h.parameter != "":
-		return newScrubber(key.Reveal(), []byte(url.QueryEscape(string(key.Reveal()))))
+		return redact.New(key.Reveal(), []byte(url.QueryEscape(string(key.Reveal()))))
 	}
-	return newScrubber(key.Reveal())
+	return redact.New(key.Reveal())
 }
 
 // send sends a copy of the request with the API key added. It does not follow redirects. An error
@@ -564,11 +566,11 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 		"The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
 	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
 	warn(h.parameter != "", "The key is sent in the URL, which servers and proxies often log.")
-	warn(key.Len() >= minScrubbed && !looksRandom(key.Reveal()),
+	warn(key.Len() >= redact.MinLength && !redact.LooksRandom(key.Reveal()),
 		"The key is short or does not look random, so it may occur in ordinary data. "+
 			"Downloads that contain it fail: use a random key.")
-	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.",
-		minScrubbed)
+	warn(key.Len() < redact.MinLength, "The key is shorter than %d bytes, so the broker does not hide it in responses.",
+		redact.MinLength)
 	for _, r := range h.rules {
 		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" ||
 			strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
@@ -588,14 +590,14 @@ func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes
 		return 0, false, errors.New("the option check is no valid path")
 	}
 	scrub := h.scrubber(user, key)
-	defer scrub.wipe()
+	defer scrub.Wipe()
 	resp, err := h.send(ctx, r, user, key)
 	if err != nil {
-		return 0, false, errors.New(scrub.text(err.Error()))
+		return 0, false, errors.New(scrub.Text(err.Error()))
 	}
 	defer resp.Body.Close()
 	// after a read error, still search the part that was read
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	text := fmt.Sprint(resp.Header, string(body))
-	return resp.StatusCode, scrub.text(text) != text, nil
+	return resp.StatusCode, scrub.Text(text) != text, nil
 }

@@ -22,6 +22,8 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"github.com/hizo/hizo/api/proxy/internal/redact"
+
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
@@ -197,7 +199,7 @@ func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
 	passed := func(text string) string {
 		var out strings.Builder
 		from := io.MultiReader(iotest.OneByteReader(strings.NewReader(text)), iotest.ErrReader(io.ErrUnexpectedEOF))
-		equal(t, "error", newScrubber([]byte(canary)).copy(&out, from, func(span) error { return nil }),
+		equal(t, "error", redact.New([]byte(canary)).Copy(&out, from, func(redact.Match) error { return nil }),
 			io.ErrUnexpectedEOF)
 		return out.String()
 	}

@@ -17,6 +17,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/api/proxy/internal/redact"
+
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -330,12 +332,12 @@ func pgConnect(ctx context.Context, c *pgconn.Config) (*pgconn.PgConn, error) {
 	if err == nil {
 		return conn, nil
 	}
-	scrub := newScrubber([]byte(c.Password))
-	defer scrub.wipe()
+	scrub := redact.New([]byte(c.Password))
+	defer scrub.Wipe()
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && len(e.Code) == 5 {
-		return nil, pgError{e.Code, fmt.Sprintf("the server rejects the broker's login: %q", scrub.text(e.Message))}
+		return nil, pgError{e.Code, fmt.Sprintf("the server rejects the broker's login: %q", scrub.Text(e.Message))}
 	}
-	return nil, pgError{"08001", scrub.text(err.Error())}
+	return nil, pgError{"08001", scrub.Text(err.Error())}
 }
 
 func (p *postgres) open(

@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/hizo/hizo/api/proxy/internal/redact"
 )
 
 // This file serves range requests (RFC 9110, section 14). A job could read a response that contains
@@ -100,11 +102,11 @@ func (x *exchange) fetch() (response, error) {
 			continue
 		}
 		x.dropDigests = true
-		if name == "" && x.out.Method != http.MethodHead && x.scrub.margin() > 0 {
+		if name == "" && x.out.Method != http.MethodHead && x.scrub.Margin() > 0 {
 			name = candidate
 		}
 	}
-	if widened, want, ok := widenRange(x.out.Header[name], int64(x.scrub.margin())); ok {
+	if widened, want, ok := widenRange(x.out.Header[name], int64(x.scrub.Margin())); ok {
 		resp, err := x.fetchRange(name, widened)
 		if err != nil {
 			return response{}, err
@@ -162,7 +164,7 @@ func (x *exchange) needed(resp *http.Response, want span, size int64) span {
 	if isCompressed(resp.Header) {
 		return span{0, size - 1}
 	}
-	return want.widen(int64(x.scrub.margin()), size)
+	return want.widen(int64(x.scrub.Margin()), size)
 }
 
 // covers reports whether the job can get the span `want` from a response that holds `got`.
@@ -203,8 +205,8 @@ func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want sp
 	if compressed {
 		err = x.copyEncoded(cut, resp.Body, contentCodings(resp.Header))
 	} else {
-		err = x.scrub.copy(cut, resp.Body, func(match span) error {
-			if got.first+match.last < want.first || got.first+match.first > want.last {
+		err = x.scrub.Copy(cut, resp.Body, func(match redact.Match) error {
+			if got.first+match.Last < want.first || got.first+match.First > want.last {
 				return nil
 			}
 			return x.withhold(match)
@@ -262,8 +264,8 @@ func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response)
 		text := strings.TrimSpace(string(line))
 		field, value, _ := strings.Cut(text, ":")
 		switch {
-		case x.scrub.text(text) != text:
-			return x.withhold(span{})
+		case x.scrub.Text(text) != text:
+			return x.withhold(redact.Match{})
 		case text == boundary:
 			inHeader, hasRange = true, false
 		case inHeader && strings.EqualFold(field, "Content-Range"):

@@ -152,3 +152,11 @@ func relay(read func([]byte) (int, error), write func([]byte) (more bool, err er
 		bulkBuffers.Put(large)
 	}
 }
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(b []byte) (int, error) { return f(b) }

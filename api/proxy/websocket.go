@@ -174,7 +174,7 @@ func (r *wsRelay) copyMessage() error {
 		found = r.reportMask
 	}
 	fragmented, header := r.first&wsFinal == 0, frameHeader(r.first, r.left)
-	err := r.scrub.copy(writerFunc(func(b []byte) (int, error) {
+	err := r.scrub.Copy(writerFunc(func(b []byte) (int, error) {
 		if fragmented {
 			header, opcode = frameHeader(opcode, int64(len(b))), wsContinuation
 		}

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"github.com/hizo/hizo/api/proxy/internal/redact"
 )
 
 func decode64(text string) []byte {
@@ -306,7 +308,7 @@ func TestRemovedRequestHeaders(t *testing.T) {
 // Python 3.11 escapes both but keeps "/". Servers take the charset of a response from Accept.
 func TestEscapedKeysAreMasked(t *testing.T) {
 	for _, key := range []string{"Ab3+xY9/kLm2Qw8rT5vZ1nC7pD4=", "/b3+xY9&kLm2Qw8%T5v", "3f2a9c0e7b1d4a68"} {
-		scrub := newScrubber([]byte(key))
+		scrub := redact.New([]byte(key))
 		for _, format := range []string{
 			`%c`, `\u%04x`, `\u%04X`, `\\u%04x`, `\x%02x`, `\%c`, `%%%02X`, `%%%02x`, `%%25%02X`, `&#%d;`, `&#x%04X;`,
 		} {
@@ -328,13 +330,13 @@ func TestEscapedKeysAreMasked(t *testing.T) {
 					}
 					var out strings.Builder
 					from := iotest.OneByteReader(strings.NewReader(encode("a " + text + " b")))
-					must(t, scrub.copy(&out, from, func(span) error { return nil }))
+					must(t, scrub.Copy(&out, from, func(redact.Match) error { return nil }))
 					if want := encode("a " + strings.Repeat("*", len(text)) + " b"); out.String() != want {
 						t.Fatalf("%q in %q: got %q", text, unit, out.String())
 					}
 				}
 				other := strings.Replace(text, "3", "4", 1)
-				equal(t, "another key", scrub.text(other), other)
+				equal(t, "another key", scrub.Text(other), other)
 			}
 		}
 	}

@@ -1,21 +1,31 @@
-package proxy
+// Package redact finds a credential in text and in streams, in its common encodings, and masks it.
+package redact
 
 import (
 	"bytes"
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"unicode"
 
 	"github.com/hizo/hizo/api/name/spelling"
 )
 
-// minScrubbed is the minimum length in bytes that an encoding of a secret must have to be searched
+// MinLength is the minimum length in bytes that an encoding of a secret must have to be searched
 // for. Shorter strings occur in too much ordinary data.
-const minScrubbed = 8
+const MinLength = 8
 
-// scrubber finds a secret value in data, and overwrites each match with asterisks.
-type scrubber struct {
+// buffer holds a Scanner's data. Each encoding of a secret must fit into it.
+type buffer [128 << 10]byte
+
+var buffers = sync.Pool{New: func() any { return new(buffer) }}
+
+// Match holds the positions of the first and the last byte of a secret in a stream.
+type Match struct{ First, Last int64 }
+
+// Scrubber finds a secret value in data, and overwrites each match with asterisks.
+type Scrubber struct {
 	forms   [][]byte         // the value's encodings, longest first
 	values  [][]byte         // the value itself, which is also found with escapes and in UTF-16 and UTF-32
 	longest int              // maximum number of bytes other than NUL in a match
@@ -47,16 +57,16 @@ func classOf(b byte) int {
 	return classPunctuation
 }
 
-// newScrubber returns a scrubber for values of at most maxKey bytes and their common encodings.
-func newScrubber(values ...[]byte) *scrubber {
+// New returns a scrubber for values of at most 8 KiB and their common encodings.
+func New(values ...[]byte) *Scrubber {
 	var all [][]byte
 	for _, value := range values {
 		all = append(append(all, spelling.Of(value)...), bytes.Clone(value),
 			bytes.ReplaceAll(value, []byte("/"), []byte(`\/`)))
 	}
-	s := new(scrubber)
+	s := new(Scrubber)
 	for _, form := range all {
-		if len(form) < minScrubbed || slices.ContainsFunc(s.forms, func(have []byte) bool {
+		if len(form) < MinLength || slices.ContainsFunc(s.forms, func(have []byte) bool {
 			return bytes.Equal(have, form)
 		}) {
 			clear(form)
@@ -73,25 +83,26 @@ func newScrubber(values ...[]byte) *scrubber {
 				escaped += maxEscape - 1
 			}
 		}
-		if len(value) >= minScrubbed {
+		if len(value) >= MinLength {
 			s.values, s.longest = append(s.values, bytes.Clone(value)), max(s.longest, escaped)
 		}
 	}
 	return s
 }
 
-func (s *scrubber) wipe() {
+// Wipe overwrites the copies of the secret that s holds.
+func (s *Scrubber) Wipe() {
 	for _, form := range slices.Concat(s.forms, s.values) {
 		clear(form)
 	}
 }
 
-// margin returns how many bytes a match can extend before or after any one of its bytes. It
+// Margin returns how many bytes a match can extend before or after any one of its bytes. It
 // leaves room for a read in a scanner's buffer.
-func (s *scrubber) margin() int { return min(utf32Width*s.longest, len(bulkBuffer{})*3/4) }
+func (s *Scrubber) Margin() int { return min(utf32Width*s.longest, len(buffer{})*3/4) }
 
-// mask overwrites each match in b, and calls found with its position and length.
-func (s *scrubber) mask(b []byte, found func(at, length int)) {
+// Mask overwrites each match in b, and calls found with its position and length.
+func (s *Scrubber) Mask(b []byte, found func(at, length int)) {
 	for _, value := range s.values {
 		maskEscaped(b, value, found)
 	}
@@ -110,15 +121,16 @@ func (s *scrubber) mask(b []byte, found func(at, length int)) {
 	}
 }
 
-func (s *scrubber) text(t string) string {
+// Text returns t with the secret masked.
+func (s *Scrubber) Text(t string) string {
 	b := []byte(t)
-	s.mask(b, func(int, int) {})
+	s.Mask(b, func(int, int) {})
 	return string(b)
 }
 
-// inName reports whether a header name contains the secret value. It ignores case, because HTTP
+// InName reports whether a header name contains the secret value. It ignores case, because HTTP
 // does not preserve the case of header names.
-func (s *scrubber) inName(name string) bool {
+func (s *Scrubber) InName(name string) bool {
 	for _, form := range s.forms {
 		for at := range len(name) - len(form) + 1 {
 			if bytes.EqualFold([]byte(name[at:at+len(form)]), form) {
@@ -132,8 +144,8 @@ func (s *scrubber) inName(name string) bool {
 // undecided returns how many bytes at the end of b could be the start of a match, judging only by
 // their classes. That is usually the last word. The bytes are not compared with the secret:
 // otherwise a job could have the server echo guesses, and the delay would reveal which ones match.
-func (s *scrubber) undecided(b []byte) (n int) {
-	for left := s.longest - 1; left > 0 && n < min(len(b), s.margin()); n++ {
+func (s *Scrubber) undecided(b []byte) (n int) {
+	for left := s.longest - 1; left > 0 && n < min(len(b), s.Margin()); n++ {
 		c := b[len(b)-1-n]
 		if !s.classes[classOf(c)] {
 			break
@@ -145,36 +157,36 @@ func (s *scrubber) undecided(b []byte) (n int) {
 	return n
 }
 
-// scan returns a reader of `from` with the secret masked. It calls found with the position of each
+// Scan returns a reader of `from` with the secret masked. It calls found with the position of each
 // match in the stream, before it returns any byte of the match. An error from found ends the
 // stream. The caller must close the reader.
-func (s *scrubber) scan(from io.Reader, found func(match span) error) *scanner {
-	return &scanner{scrub: s, from: from, found: found, buffer: bulkBuffers.Get().(*bulkBuffer)}
+func (s *Scrubber) Scan(from io.Reader, found func(Match) error) *Scanner {
+	return &Scanner{scrub: s, from: from, found: found, buffer: buffers.Get().(*buffer)}
 }
 
-// scanner is a stream in which a secret is masked. If the stream fails, its undecided bytes are
+// Scanner is a stream in which a secret is masked. If the stream fails, its undecided bytes are
 // never returned.
-type scanner struct {
-	scrub *scrubber
+type Scanner struct {
+	scrub *Scrubber
 	from  io.Reader
-	found func(span) error
+	found func(Match) error
 
-	buffer      *bulkBuffer
+	buffer      *buffer
 	ready, held []byte // the parts of the buffer that can be returned, and that are undecided
 	offset      int64  // position of `held` in the stream
 	err         error  // returned after `ready`
 }
 
 // fill reads until there are bytes to return, or until the stream ends.
-func (c *scanner) fill() {
+func (c *Scanner) fill() {
 	for len(c.ready) == 0 && c.err == nil {
 		n, more := copy(c.buffer[:], c.held), 0
 		more, c.err = c.from.Read(c.buffer[n:])
 		b := c.buffer[:n+more]
 		var stop error
-		c.scrub.mask(b, func(at, length int) {
+		c.scrub.Mask(b, func(at, length int) {
 			if first := c.offset + int64(at); stop == nil {
-				stop = c.found(span{first, first + int64(length) - 1})
+				stop = c.found(Match{first, first + int64(length) - 1})
 			}
 		})
 		if stop != nil {
@@ -189,7 +201,8 @@ func (c *scanner) fill() {
 	}
 }
 
-func (c *scanner) Read(b []byte) (int, error) {
+// Read implements io.Reader.
+func (c *Scanner) Read(b []byte) (int, error) {
 	if c.fill(); len(c.ready) == 0 {
 		return 0, c.err
 	}
@@ -199,7 +212,7 @@ func (c *scanner) Read(b []byte) (int, error) {
 }
 
 // WriteTo lets io.Copy work without a second buffer.
-func (c *scanner) WriteTo(w io.Writer) (total int64, err error) {
+func (c *Scanner) WriteTo(w io.Writer) (total int64, err error) {
 	for c.fill(); len(c.ready) > 0; c.fill() {
 		n, err := w.Write(c.ready)
 		if c.ready, total = nil, total+int64(n); err != nil {
@@ -212,28 +225,21 @@ func (c *scanner) WriteTo(w io.Writer) (total int64, err error) {
 	return total, c.err
 }
 
-func (c *scanner) close() { bulkBuffers.Put(c.buffer) }
+// Close releases the buffer. It does not close the underlying stream.
+func (c *Scanner) Close() { buffers.Put(c.buffer) }
 
-// copy copies a stream with the secret masked. See scan for found.
-func (s *scrubber) copy(to io.Writer, from io.Reader, found func(match span) error) error {
-	masked := s.scan(from, found)
-	defer masked.close()
+// Copy copies a stream with the secret masked. See Scan for found.
+func (s *Scrubber) Copy(to io.Writer, from io.Reader, found func(Match) error) error {
+	masked := s.Scan(from, found)
+	defer masked.Close()
 	_, err := masked.WriteTo(to)
 	return err
 }
 
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
-
-type readerFunc func([]byte) (int, error)
-
-func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
-
-// looksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long,
+// LooksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long,
 // and often changes between digits, lowercase and uppercase letters. Words, numbers and names do
 // not.
-func looksRandom(key []byte) bool {
+func LooksRandom(key []byte) bool {
 	changes := 0
 	for i := 1; i < len(key); i++ {
 		a, b := rune(key[i-1]), rune(key[i])
