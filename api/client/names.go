@@ -43,7 +43,8 @@ func parseName(text string) *name {
 // newName creates a name from a HOST:PORT string, which must be valid according to parseName.
 func (c *Client) newName(text string) *name {
 	n := parseName(text)
-	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil || c.route(text) != outbound.Direct {
+	proxied := c.cfg.Dial == nil && c.route(text) != outbound.Direct
+	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil || proxied {
 		n.literal, n.addrs = true, []string{text}
 	}
 	return n

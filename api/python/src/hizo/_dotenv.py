@@ -35,6 +35,9 @@ _SET_BY_BASH = re.compile(
 _DEFAULT_IN_BASH = re.compile(
     "BASH(_.*)?|COMP_WORDBREAKS|HOSTNAME|(HOST|MACH|OS)TYPE|IFS|OPT(ERR|IND)|PATH|PS4|PWD|SHELL|SHLVL|TERM"
 )
+# Login credentials are never expanded, or a file could copy them into a URL.
+_LOGIN_NAME = re.compile(r"HIZO_\w*(TOKEN|SECRET_ID)(_FILE)?|ACTIONS_ID_TOKEN_REQUEST_(URL|TOKEN)")
+_LOGIN_VALUE = re.compile(r"hizo[sel]?_[0-9A-Za-z]{49}")
 _REFERENCE = re.compile("hizo(?:-lease|-connect)?://|^hizo:v1:")
 _UNRESOLVED = "\0unresolved"  # the value of a reference or an encrypted variable that was not fetched
 
@@ -112,7 +115,11 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
         if re.search(marker, data.removeprefix(b"\xef\xbb\xbf")):
             raise _foreign(f"{path} is encrypted", command)
     text = data.decode("utf-8", "surrogateescape")
-    env = {name: _UNRESOLVED if _REFERENCE.search(value) else value for name, value in os.environ.items()}
+    env = {
+        name: _UNRESOLVED if _REFERENCE.search(value) else value
+        for name, value in os.environ.items()
+        if not _LOGIN_NAME.fullmatch(name) and not _LOGIN_VALUE.search(value)
+    }
     assignments: list[Variable] = []
 
     def find(v: Variable) -> str:

@@ -159,6 +159,15 @@ def test_variables_of_bash_cause_warnings(tmp_path, monkeypatch):
             hizo.Client().load_env(tmp_path / ".env")
 
 
+@pytest.mark.filterwarnings("ignore")
+def test_login_credentials_are_not_expanded(tmp_path, monkeypatch):
+    credentials = {"HIZO_SECRET_ID": "a", "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "b", "COPY": "hizo_" + "c" * 49}
+    client = hizo.Client()
+    monkeypatch.setattr(os, "environ", credentials | {"OTHER": "d"})
+    (tmp_path / ".env").write_text("".join(["A=", *(f"${{{name}}}" for name in os.environ)]))
+    assert client.load_env(tmp_path / ".env")["A"].reveal() == "d"
+
+
 def test_reserved_names_are_those_of_hizo_run(tmp_path):
     function = re.search(r"(?s)func ReservedVariable.*?\n}", (PACKAGE.parent / "name/pipeline.go").read_text())[0]
     names = re.findall(r'"(\w+)"', function)

@@ -70,7 +70,8 @@ type supervision struct {
 
 	unwritten *values.Set // newest values, if the files could not be updated to them
 	retry     values.Backoff
-	postponed string // why the restart is postponed; empty if it is not
+	checked   *values.Set // values for which the command is being restarted
+	postponed string      // why the restart is postponed; empty if it is not
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
@@ -128,10 +129,9 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			if s.denied != nil {
 				return child.Status{}, fmt.Errorf("the command was not restarted: %w", s.denied)
 			}
-			if err := s.start(s.pending); err != nil {
+			if err := s.startAgain(); err != nil {
 				return child.Status{}, err
 			}
-			s.Note("hizo: the command was restarted with the new values")
 		}
 	}
 }
@@ -155,6 +155,24 @@ func (s *supervision) start(set *values.Set) error {
 	return nil
 }
 
+// startAgain starts the command after it was stopped. If values have arrived meanwhile with which it
+// cannot start, it gets the values that caused the restart.
+func (s *supervision) startAgain() error {
+	newest, set := s.pending, s.pending
+	if s.checked != nil && s.checked != newest && s.Job.Check(newest) != nil {
+		set = s.checked
+	}
+	s.checked = nil
+	if err := s.start(set); err != nil {
+		return err
+	}
+	s.Note("hizo: the command was restarted with the new values")
+	if set != newest {
+		s.changed(newest)
+	}
+	return nil
+}
+
 // recordUse records the digests of the values that the command now uses.
 func (s *supervision) recordUse(set *values.Set) {
 	s.inUse = set
@@ -169,13 +187,13 @@ func (s *supervision) changed(set *values.Set) {
 		s.updateFiles(set)
 	}
 	if s.denied = set.Denied; s.denied != nil {
-		s.pending, s.splay = nil, nil
+		s.pending, s.checked, s.splay, s.postponed = nil, nil, nil, ""
 		return
 	}
 	idle, digests := s.stopped == nil && s.reloaded == nil, set.Digests()
 	if idle && len(digests.Changed(s.applied)) == 0 {
 		// The values are unchanged, although their versions may be newer.
-		s.pending, s.splay, s.applied = nil, nil, digests
+		s.pending, s.splay, s.applied, s.postponed = nil, nil, digests, ""
 		s.recordUse(s.merged(digests, func(string) bool { return false }))
 		return
 	}
@@ -226,7 +244,7 @@ func (s *supervision) applyPending(ctx context.Context) {
 			s.postponed = err.Error()
 			return
 		}
-		s.postponed = ""
+		s.checked, s.postponed = set, ""
 		s.Note("hizo: changed: %s: the command is restarted", names)
 		s.restart()
 		return

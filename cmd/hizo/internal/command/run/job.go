@@ -149,16 +149,18 @@ func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
 // Check implements supervise.Job. It tries out the space for the files with a file of their size.
 func (j *runJob) Check(set *values.Set) error {
 	const scratch = "space-check" // no variable has this name
+	var cmd child.Command
+	err := j.addVariables(&cmd, set)
+	for _, f := range cmd.Files {
+		f.Close()
+	}
+	if err != nil {
+		return err
+	}
 	size := 0
 	for _, v := range set.Values {
-		switch j.deliveryOf(v.Name) {
-		case asFile:
+		if j.deliveryOf(v.Name) == asFile {
 			size += v.Bytes.Len() + os.Getpagesize()
-		case asVariable:
-			if err := addVariable(&child.Command{}, v.Name, v.Bytes.Reveal()); err != nil {
-				return err
-			}
-		case asDescriptor:
 		}
 	}
 	if size == 0 {
