@@ -3,6 +3,7 @@ package chaos
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -57,11 +58,16 @@ var nextLevel = []overlay.Edit{
 	{File: "cluster/leader.go", Old: "import (\n", New: "import (\n	\"fmt\"\n	\"github.com/hizo/hizo/fsm\"\n"},
 }
 
-// TestRollingUpgrade_Slow upgrades one node at a time to a build with a higher feature level, while
+var upgrade = flag.Bool("upgrade", false, "run TestRollingUpgrade, which compiles a second release")
+
+// TestRollingUpgrade upgrades one node at a time to a build with a higher feature level, while
 // clients write. No write may fail or be lost, and no old node may see an unknown command. Once the
 // last node is upgraded, the old build refuses to start. Only then can a node join with a key of
 // the new signature algorithm.
-func TestRollingUpgrade_Slow(t *testing.T) {
+func TestRollingUpgrade(t *testing.T) {
+	if !*upgrade {
+		t.Skip("compiles for minutes: run make e2e SUITE=upgrade")
+	}
 	t.Parallel()
 	l := newTestbed(t, 3)
 	next := filepath.Join(t.TempDir(), "hizod-next")

@@ -41,6 +41,9 @@ e2e-slow: build bench-tool ## Run the quick start with nodes on 5% of a CPU, and
 e2e-full-disks: ## Fill the disks of three nodes, and free them as an administrator
 	$(GO) test -vet=off ./cmd/hizod -run '^TestAdministratorFreesFullDisks$$' -full-disks -count=1 -v
 
+e2e-upgrade: ## Upgrade three nodes to a build with a higher feature level, while clients write
+	HIZO_TEST_INTEGRATION=1 $(GOTEST) ./chaos -run '^TestRollingUpgrade$$' -upgrade -count=1
+
 e2e-soak: hizod bench-tool ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
 	$(TOOLS)/bench soak $(ARGS)
