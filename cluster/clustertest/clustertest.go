@@ -289,6 +289,12 @@ func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 				c.unsealedLeader()
 				continue
 			}
+			// If a test advances the clock while the leader compares it with its peers' clocks, they
+			// seem to differ until the next comparison.
+			if errors.Is(err, cluster.ErrClockSkew) && ctx.Err() == nil {
+				<-time.After(10 * time.Millisecond)
+				continue
+			}
 			c.T.Fatalf("propose %T: %v", cmd.Body, err)
 		}
 		if result.Code != fsm.CodeOK && !(again && result.Code == fsm.CodeExists) {
