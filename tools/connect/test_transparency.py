@@ -25,7 +25,7 @@ import werkzeug.serving
 from huggingface_hub import HfFileSystem
 
 from fixtures import HOST, Run, canary, options, pipeline
-from harness import run, unique
+from harness import run, unique, until
 
 KEY = canary()
 
@@ -86,7 +86,7 @@ def test_stored_archives_stay_packed_and_withhold_the_key(connect, cluster, tmp_
                 assert response.headers["Content-Encoding"] and response.read() == data[first:]
     with pytest.raises(urllib.error.HTTPError, match="502"):
         urllib.request.urlopen(f"{job['URL']}/{tmp_path.name}/log.txt.gz")
-    assert 'log.txt.gz" contains the credential, so the request has failed' in job.err.read_text()
+    until(lambda: 'log.txt.gz" contains the credential, so the request has failed' in job.err.read_text())
     job.process.communicate()
     assert "credential withheld 1" in cluster.hizo(f"--format json audit search --principal workload/{job.job.name}")
 
