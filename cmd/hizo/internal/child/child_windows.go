@@ -103,7 +103,10 @@ func (c Command) prepare() (*exec.Cmd, error) {
 }
 
 // Status is the exit status of a child.
-type Status struct{ Code int }
+type Status struct {
+	Code   int
+	Signal syscall.Signal // always 0, because signals do not end processes on Windows
+}
 
 // ExitCode returns all 32 bits of the exit code.
 func (s Status) ExitCode() int { return s.Code }
@@ -161,7 +164,7 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	go func() {
 		defer close(c.done)
 		_ = cmd.Wait() // the exit status is read from ProcessState
-		c.status = Status{cmd.ProcessState.ExitCode()}
+		c.status = Status{Code: cmd.ProcessState.ExitCode()}
 		_ = limitJob(job, 0) // if this fails, the command's remaining descendants are killed when this process exits
 	}()
 	return c, nil
