@@ -57,10 +57,10 @@ func TestSupersededByEveryObject(t *testing.T) {
 		{fsm.ObjPolicies, func(w *fixture) fsm.Command { return w.do(&fsm.PolicyDelete{Name: "old"}) }},
 		{fsm.ObjVault("new"), func(w *fixture) fsm.Command { return w.Vault("new") }},
 		{fsm.ObjVault("ml"), func(w *fixture) fsm.Command {
-			return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, Ciphertext: []byte("k")}})
+			return w.do(secondVaultKey())
 		}},
 		{fsm.ObjKey("vault/ml"), func(w *fixture) fsm.Command {
-			return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, Ciphertext: []byte("k")}})
+			return w.do(secondVaultKey())
 		}},
 		{fsm.ObjSecret("ml", "db"), func(w *fixture) fsm.Command { return w.Put("ml", "db", 3) }},
 		{fsm.ObjSecret("ml", "db"), func(w *fixture) fsm.Command {
@@ -203,7 +203,7 @@ func TestPutNeedsItsNumberAndKey(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.Put("ml", "", 1))
 	w.want(fsm.CodeInvalid, w.Put("ml", "nul\x00", 1))
 	w.want(fsm.CodeInvalid, w.Put("m/l", "db", 1))
-	w.ok(w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, Ciphertext: []byte("k")}}))
+	w.ok(w.do(secondVaultKey()))
 	if r := w.want(fsm.CodeSuperseded, put(-1, 3, 1)); r.Changed != fsm.ObjKey("vault/ml") {
 		t.Errorf("%+v", r)
 	}

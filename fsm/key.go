@@ -70,7 +70,16 @@ func (b *KeyAdd) apply(t *tx) outcome {
 	if len(all[WrappedKey](t, prefixKeyGen)) >= MaxKeys {
 		return reject(CodeLimit)
 	}
+	if t.hasStaleRoot(&b.Key) {
+		return superseded(ObjCluster)
+	}
 	return t.addKeyGeneration(b)
+}
+
+// hasStaleRoot reports whether a new key is wrapped by a root key other than the current one. That
+// happens if the root key was rotated after the command was built. No node could unwrap the key.
+func (t *tx) hasStaleRoot(key *WrappedKey) bool {
+	return key.RootGeneration != t.cluster().RootGeneration
 }
 
 func (t *tx) addKeyGeneration(b *KeyAdd) outcome {
@@ -153,7 +162,8 @@ func (v *verifier) checkKeys() {
 			}
 		case *WrappedKey:
 			head := find[keyHead](v, ObjKey(o.Purpose))
-			if head == nil || o.Generation > head.Current || o.Wraps > MaxWraps {
+			if head == nil || o.Generation > head.Current || o.Wraps > MaxWraps ||
+				o.RootGeneration != find[Cluster](v, ObjCluster).RootGeneration {
 				v.reportf("key %q generation %d is out of place", o.Purpose, o.Generation)
 			}
 		case *Vault:

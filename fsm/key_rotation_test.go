@@ -178,3 +178,26 @@ func TestKeyHolderSets(t *testing.T) {
 		t.Errorf("%v, %+v", next, current)
 	}
 }
+
+func secondVaultKey() *fsm.KeyAdd {
+	return &fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, RootGeneration: 1, Ciphertext: []byte("k")}}
+}
+
+// A key that was wrapped just before a root key rotation must not be stored after it. Its vault
+// would be unusable forever.
+func TestKeysWrappedByAnOldRootAreRejected(t *testing.T) {
+	w := newFixture(t)
+	rotation := &fsm.RootKeyRotate{RootGeneration: 2, RootID: []byte("id"), KeyHolderRoot: []byte("sealed")}
+	for _, k := range w.s.Keys() {
+		k.RootGeneration = 2
+		rotation.Keys = append(rotation.Keys, k)
+	}
+	w.ok(w.do(rotation))
+	w.want(fsm.CodeSuperseded, w.Vault("late"))
+	w.want(fsm.CodeSuperseded, w.do(secondVaultKey()))
+
+	vault, key := w.Vault("late"), secondVaultKey()
+	vault.Body.(*fsm.VaultCreate).Key.RootGeneration, key.Key.RootGeneration = 2, 2
+	w.ok(vault)
+	w.ok(w.do(key))
+}

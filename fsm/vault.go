@@ -52,6 +52,9 @@ func (b *VaultCreate) apply(t *tx) outcome {
 	if t.count(prefixKeyGen) >= MaxKeys {
 		return reject(CodeLimit)
 	}
+	if t.hasStaleRoot(&b.Key) {
+		return superseded(ObjCluster)
+	}
 	vault := b.Vault
 	vault.Created, vault.Changed = t.time, t.index
 	t.put(name, &vault)

@@ -121,6 +121,15 @@ func (r *Random) role() string {
 	return []string{fsm.RoleSecurityEngineer, "Auditor", "Operator", "PipelineOwner"}[r.rng.IntN(4)]
 }
 
+// rootGeneration returns the generation of the current root key, or sometimes of the previous one.
+func (r *Random) rootGeneration() uint32 {
+	c, _ := r.store.Cluster()
+	if r.Index%5 == 0 {
+		return c.RootGeneration - 1
+	}
+	return c.RootGeneration
+}
+
 func (r *Random) expires() int64 { return r.Time + int64(r.rng.IntN(3_600_000)) - 60_000 }
 
 // one returns a single random command. Some of the commands have invalid fields.
@@ -194,7 +203,9 @@ func (r *Random) make() fsm.Command {
 	}
 	switch r.rng.IntN(44) {
 	case 0:
-		return r.Vault(vault)
+		c := r.Vault(vault)
+		c.Body.(*fsm.VaultCreate).Key.RootGeneration = r.rootGeneration()
+		return c
 	case 1, 2, 3, 4, 5, 6:
 		head, _ := r.store.Secret(vault, path)
 		v, _ := r.store.Vault(vault)
@@ -231,8 +242,8 @@ func (r *Random) make() fsm.Command {
 	case 15:
 		purpose := []string{"vault/" + vault, "mac", "audit"}[r.rng.IntN(3)]
 		return r.Command(who, "key", purpose, &fsm.KeyAdd{Key: fsm.WrappedKey{
-			Purpose: purpose, Generation: r.store.KeyGeneration(purpose) + uint32(r.rng.IntN(2)), RootGeneration: 1,
-			Ciphertext: []byte("key"),
+			Purpose: purpose, Generation: r.store.KeyGeneration(purpose) + uint32(r.rng.IntN(2)),
+			RootGeneration: r.rootGeneration(), Ciphertext: []byte("key"),
 		}})
 	case 16, 17:
 		return r.Command(who, "user", "", &fsm.UserPut{

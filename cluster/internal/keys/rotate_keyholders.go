@@ -96,8 +96,8 @@ func (r *rotator) commitKeyHolders(ctx context.Context) error {
 	if next == nil || next.Confirmations() < next.RequiredConfirmations() {
 		return nil
 	}
-	cl, _ := r.store.Cluster()
 	index := r.store.Index(fsm.ObjCluster)
+	cl, _ := r.store.Cluster()
 	ring, err := r.Keyring()
 	if err != nil {
 		return err
