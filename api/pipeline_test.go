@@ -74,7 +74,7 @@ func TestPipelines(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p.t = t
-			for _, old := range p.Leader().Store().Pipelines("ml", "", 100) {
+			for _, old := range p.Leader().Store().PipelinesAfter("ml", "") {
 				if _, err := p.Engineer.Pipelines().DeletePipeline(t.Context(),
 					&hizov1.DeletePipelineRequest{Vault: "ml", Name: old.Name}); err != nil {
 					t.Fatal(err)

@@ -67,6 +67,8 @@ func (s *Store) Verify() error {
 	v.checkDeals()
 	v.checkSigners()
 	v.checkIdentities()
+	v.checkRoles()
+	v.checkShares()
 	v.checkRequests()
 	v.checkExpiryIndex()
 	v.checkLeases()

@@ -205,7 +205,7 @@ func (s *Store) Certificate(key []byte) (Certificate, bool) {
 
 func (b *SecretIDPut) apply(t *tx) outcome {
 	id := b.SecretID
-	if !isHash(id.Hash) || !isSegment(id.Workload) || id.Used || id.Logins != 0 {
+	if !isHash(id.Hash) || vaultOfName(id.Workload) == "" || id.Used || id.Logins != 0 {
 		return reject(CodeInvalid)
 	}
 	if id.Expires <= t.time {
@@ -278,7 +278,8 @@ func (b *Enroll) apply(t *tx) outcome {
 		return out
 	}
 	for i, role := range have.Roles {
-		if b.Roles[i].Role != role || b.Roles[i].Principal != name || !isSegment(role) ||
+		if b.Roles[i].Role != role || b.Roles[i].Principal != name || b.Roles[i].Vault != "" ||
+			!isSegment(role) ||
 			!t.addRoleBinding(b.Roles[i]) {
 			return reject(CodeInvalid)
 		}

@@ -36,6 +36,7 @@ type authored interface{ authoredBy(principal string) bool }
 func (o *Policy) authoredBy(p string) bool       { return o.By == p }
 func (o *Issuer) authoredBy(p string) bool       { return o.By == p }
 func (o *ClaimBinding) authoredBy(p string) bool { return o.By == p }
+func (o *Share) authoredBy(p string) bool        { return o.By == p }
 func (o *SSOAccount) authoredBy(p string) bool   { return o.By == p }
 func (o *SinkChange) authoredBy(p string) bool   { return o.By == p || o.Confirmation.By == p }
 

@@ -20,9 +20,9 @@ type User struct {
 
 func (o *User) changed() uint64 { return o.Changed }
 
-// Workload is the identity of a machine or a job.
+// Workload is the identity of a machine or a job. It belongs to one vault forever.
 type Workload struct {
-	Name     string
+	Name     string // VAULT/NAME
 	Disabled bool
 	Created  int64
 	MAC      []byte
@@ -54,14 +54,40 @@ type PrincipalDisable struct {
 // name.
 func ObjUser(name string) string { return "user/" + name }
 
-// ObjWorkload returns the database key of a workload, "workload/NAME". The same string is the
+// ObjWorkload returns the database key of a workload, "workload/VAULT/NAME". The same string is the
 // workload's principal name.
 func ObjWorkload(name string) string { return "workload/" + name }
 
-// isIdentity reports whether name is a well-formed "user/NAME" or "workload/NAME". It returns false
-// for cluster nodes.
-func isIdentity(name string) bool {
-	return isPrincipal(name) && (strings.HasPrefix(name, "user/") || strings.HasPrefix(name, "workload/"))
+// isIdentity reports whether name is a well-formed "user/NAME" or "workload/VAULT/NAME".
+func isIdentity(name string) bool { return isUser(name) || VaultOfWorkload(name) != "" }
+
+func isUser(principal string) bool {
+	return isPrincipal(principal) && strings.HasPrefix(principal, "user/")
+}
+
+// isGroup reports whether principal is "group/NAME", a group of the single sign-on provider. Groups
+// are not stored, and their names may contain slashes.
+func isGroup(principal string) bool {
+	name, ok := strings.CutPrefix(principal, "group/")
+	return ok && isPath(name)
+}
+
+// VaultOfWorkload returns the vault of the principal "workload/VAULT/NAME". It returns "" for any
+// other principal.
+func VaultOfWorkload(principal string) string {
+	name, ok := strings.CutPrefix(principal, "workload/")
+	if !ok {
+		return ""
+	}
+	return vaultOfName(name)
+}
+
+// vaultOfName returns the vault of a name of the form VAULT/NAME, or "" if it has another form.
+func vaultOfName(s string) string {
+	if vault, name, _ := strings.Cut(s, "/"); isSegment(vault) && isSegment(name) {
+		return vault
+	}
+	return ""
 }
 
 // MACDomain implements MACed.
@@ -140,8 +166,12 @@ func (b *UserPut) apply(t *tx) outcome {
 
 func (b *WorkloadPut) apply(t *tx) outcome {
 	w := b.Workload
-	if !isSegment(w.Name) || w.Disabled {
+	vault := vaultOfName(w.Name)
+	if vault == "" || w.Disabled {
 		return reject(CodeInvalid)
+	}
+	if t.lookup(ObjVault(vault)) == nil {
+		return reject(CodeNotFound)
 	}
 	if t.lookup(ObjWorkload(w.Name)) != nil {
 		return reject(CodeExists)
@@ -177,44 +207,13 @@ func (b *PrincipalDisable) apply(t *tx) outcome {
 	return done()
 }
 
-// checkIdentities checks role bindings, and that the credentials of disabled principals are
-// revoked.
+// checkIdentities checks that the credentials of disabled principals are revoked.
 func (v *verifier) checkIdentities() {
-	holders, engineers, able := 0, 0, 0
-	for name, o := range v.objects {
-		set, ok := o.(*roleSet)
-		if !ok {
-			continue
-		}
-		if len(set.Bindings) == 0 {
-			v.reportf("%q is empty", name)
-		}
-		for i, b := range set.Bindings {
-			holders++
-			if ObjRoles(b.Principal) != name || v.objects[objHolder(b.Role, b.Principal)] == nil ||
-				v.objects[b.Principal] == nil || i > 0 && set.Bindings[i-1].Role >= b.Role {
-				v.reportf("role binding %q of %q is out of place", b.Role, b.Principal)
-			}
-			if b.Role == RoleSecurityEngineer {
-				engineers++
-				if !v.disabled(b.Principal) {
-					able++
-				}
-			}
-		}
-	}
-	if engineers > 0 && able == 0 {
-		v.reportf("no enabled SecurityEngineer is left")
-	}
 	for name, o := range v.objects {
 		switch o := o.(type) {
 		case *Origin:
 			if v.objects[name[len(prefixOrigin):]] == nil {
 				v.reportf("%q is about nothing", name)
-			}
-		case *marker:
-			if strings.HasPrefix(name, prefixHolder) {
-				holders--
 			}
 		case *storedToken:
 			v.checkCredential(name, o, o.Token.Principal)
@@ -223,9 +222,6 @@ func (v *verifier) checkIdentities() {
 		case *SecretID:
 			v.checkCredential(name, o, ObjWorkload(o.Workload))
 		}
-	}
-	if holders != 0 {
-		v.reportf("%d holders without a role binding", -holders)
 	}
 }
 

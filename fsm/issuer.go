@@ -54,9 +54,9 @@ type Issuer struct {
 // ClaimBinding determines which assertions (tokens or certificates) from an issuer may log in as a
 // workload. An assertion must have every claim in Match, and must satisfy Condition.
 type ClaimBinding struct {
-	Name      string
+	Name      string // VAULT/NAME
 	Issuer    string
-	Workload  string
+	Workload  string   // VAULT/NAME, in the binding's vault
 	Match     []Claim  // required claims, compared exactly; sorted by name
 	Condition string   // Cedar expression, or empty
 	Carry     []string // names of the claims that are copied to the Hizo token at login
@@ -110,7 +110,7 @@ const (
 // ObjIssuer returns the database key of an issuer, "issuer/NAME".
 func ObjIssuer(name string) string { return "issuer/" + name }
 
-// ObjClaimBinding returns the database key of a claim binding, "claimbinding/NAME".
+// ObjClaimBinding returns the database key of a claim binding, "claimbinding/VAULT/NAME".
 func ObjClaimBinding(name string) string { return "claimbinding/" + name }
 
 // ObjAssertion returns the database key "assertion/HEX", which marks the single-use assertion with
@@ -198,7 +198,8 @@ func (b *IssuerDelete) apply(t *tx) outcome {
 
 func (b *ClaimBindingPut) apply(t *tx) outcome {
 	c := b.Binding
-	if !isSegment(c.Name) || c.MaxTTL <= 0 || len(c.Match) == 0 && c.Condition == "" {
+	vault := vaultOfName(c.Name)
+	if vault == "" || vault != vaultOfName(c.Workload) || c.MaxTTL <= 0 || len(c.Match) == 0 && c.Condition == "" {
 		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjIssuer(c.Issuer)) == nil || t.lookup(ObjWorkload(c.Workload)) == nil {

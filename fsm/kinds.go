@@ -53,6 +53,9 @@ var kinds = []Kind{
 	{Number: 17, Body: &MetadataPut{}},
 	{Number: 20, Body: &VaultCreate{}},
 	{Number: 21, Body: &KeyAdd{}},
+	{Number: 22, Body: &Delegation{}},
+	{Number: 23, Body: &Share{}},
+	{Number: 24, Body: &ShareRemove{}},
 
 	{Number: 30, Body: &UserPut{}},
 	{Number: 31, Body: &PrincipalDisable{}},

@@ -65,6 +65,6 @@ const (
 	LifetimeMargin = time.Minute
 )
 
-// RoleSecurityEngineer is the only role that Apply treats specially: at least one enabled user or
-// workload must always have it.
+// RoleSecurityEngineer is the only role that Apply treats specially. At least one enabled user must
+// always have it cluster-wide, and it can be granted in a vault only if the vault is delegated.
 const RoleSecurityEngineer = "SecurityEngineer"

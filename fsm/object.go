@@ -52,7 +52,7 @@ var stored = map[string]storedKind{
 	"signers":    {object: &signerSet{}, grant: noGrant}, // audit log SIZE from which these signers apply
 
 	"user":       {object: &User{}, grant: grantOfEditors, readable: true},     // NAME
-	"workload":   {object: &Workload{}, grant: grantOfEditors, readable: true}, // NAME
+	"workload":   {object: &Workload{}, grant: grantOfEditors, readable: true}, // VAULT / NAME
 	"roles":      {object: &roleSet{}, grant: grantOfCreator, readable: true},  // PRINCIPAL
 	"holder":     {object: &marker{}, grant: noGrant, uncached: true},          // ROLE / PRINCIPAL
 	"generation": {object: &revocationCount{}, grant: noGrant},                 // PRINCIPAL
@@ -71,9 +71,17 @@ var stored = map[string]storedKind{
 	"link":     {object: &Link{}, grant: noGrant, readable: true},            // HASH
 	"passkeys": {object: &Passkeys{}, grant: grantOfCreator, readable: true}, // NAME of the user
 
+	"vaultroles":  {object: &roleSet{}, grant: grantOfCreator},                    // VAULT / PRINCIPAL
+	"rolevault":   {object: &marker{}, grant: noGrant, uncached: true},            // PRINCIPAL NUL VAULT
+	"vaultgrants": {object: &changeMark{}, grant: noGrant, readable: true},        // VAULT
+	"delegation":  {object: &Delegation{}, grant: grantOfEditors, readable: true}, // VAULT
+	"share":       {object: &Share{}, grant: grantOfCreator},                      // VAULT / RECIPIENT / KIND / NAME
+	"sharedwith":  {object: &marker{}, grant: noGrant, uncached: true},            // RECIPIENT / VAULT / KIND / NAME
+	"mayrun":      {object: &marker{}, grant: noGrant, uncached: true},            // PRINCIPAL NUL VAULT / PIPELINE
+
 	"issuer":        {object: &Issuer{}, grant: grantOfCreator, readable: true}, // NAME
 	"issuers":       {object: &changeMark{}, grant: noGrant, readable: true},
-	"claimbinding":  {object: &ClaimBinding{}, grant: grantOfCreator, readable: true}, // NAME
+	"claimbinding":  {object: &ClaimBinding{}, grant: grantOfCreator, readable: true}, // VAULT / NAME
 	"claimbindings": {object: &changeMark{}, grant: noGrant, readable: true},
 	"issuermark":    {object: &issuerMark{}, grant: noGrant}, // NAME
 	"assertion":     {object: &assertion{}, grant: noGrant},  // HASH

@@ -11,7 +11,7 @@ import (
 // MAC covers the whole pipeline, so every change replaces the whole object.
 type Pipeline struct {
 	Vault, Name string
-	// sorted principals such as "workload/x"; a workload can belong to only one pipeline
+	// sorted principals such as "workload/ml/x"; a workload can run only one pipeline, in its own vault
 	Identities []string
 	Variables  []PipelineVariable // sorted by name
 	Keys       []PipelineKey      // oldest first; new variables are encrypted to the newest key
@@ -156,26 +156,6 @@ func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 	return read[Pipeline](s, ObjPipeline(vault, name))
 }
 
-// Pipelines lists up to `limit` pipelines of a vault, or of all vaults if `vault` is "". The list
-// is sorted by "VAULT/NAME", and starts with the first name greater than `after`.
-func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
-	prefix, from := "pipeline/", ""
-	if vault != "" {
-		prefix = ObjPipeline(vault, "")
-	}
-	if after != "" {
-		from = max("pipeline/"+after+"\x00", prefix)
-	}
-	var out []Pipeline
-	for _, o := range s.scan(prefix, from) {
-		if len(out) == limit {
-			break
-		}
-		out = append(out, *o.(*Pipeline))
-	}
-	return out
-}
-
 // EncryptedVariableRevocations returns the revoked encrypted variables of a pipeline, sorted by
 // ID.
 func (s *Store) EncryptedVariableRevocations(vault, pipeline string) []EncryptedVariableRevocation {
@@ -211,7 +191,7 @@ func (p *Pipeline) valid() bool {
 		return false
 	}
 	for i, id := range p.Identities {
-		if !isPrincipal(id) || !strings.HasPrefix(id, "workload/") || i > 0 && p.Identities[i-1] >= id {
+		if VaultOfWorkload(id) != p.Vault || i > 0 && p.Identities[i-1] >= id {
 			return false
 		}
 	}
@@ -284,8 +264,8 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	for _, id := range have.Identities {
 		t.del(ObjRunner(id))
 	}
-	for name := range t.scan(ObjPipelineUser(b.Vault, b.Name, "")) {
-		t.del(name)
+	for _, u := range all[PipelineUser](t, ObjPipelineUser(b.Vault, b.Name, "")) {
+		t.dropPipelineUser(u)
 	}
 	t.revokeLeases(LeasesOfPipeline, b.Vault+"/"+b.Name)
 	for name, o := range t.scan(revocationPrefix(b.Vault, b.Name)) {
@@ -358,12 +338,12 @@ func (b *Injection) inject(t *tx, audits int) outcome {
 	return t.release(b.Refs, codes, t.resolve)
 }
 
-// PipelineUser allows a user to run a pipeline with their own login. Apply deletes this permission
+// PipelineUser lets a user or group run a pipeline with their own login. Apply deletes this permission
 // when the user is disabled or the pipeline is deleted. The permission is stored outside the
 // Pipeline object, because Apply cannot recompute that object's MAC after a change.
 type PipelineUser struct {
 	Vault, Pipeline string
-	Principal       string // for example "user/alice"
+	Principal       string // for example "user/alice" or "group/vision"
 	MAC             []byte
 	Changed         uint64
 }
@@ -378,7 +358,10 @@ type PipelineUsersSet struct {
 // MaxPipelineUsers is the maximum number of users allowed to run one pipeline.
 const MaxPipelineUsers = 256
 
-const prefixPipelineUser = "pipelineuser/"
+const (
+	prefixPipelineUser = "pipelineuser/"
+	prefixMayRun       = "mayrun/" // index of pipelines by the users and groups that may run them
+)
 
 // ObjPipelineUser returns the database key of a user's permission to run a pipeline.
 func ObjPipelineUser(vault, pipeline, principal string) string {
@@ -387,6 +370,10 @@ func ObjPipelineUser(vault, pipeline, principal string) string {
 
 func (u *PipelineUser) changed() uint64 { return u.Changed }
 func (u *PipelineUser) name() string    { return ObjPipelineUser(u.Vault, u.Pipeline, u.Principal) }
+
+func (u *PipelineUser) indexKey() string {
+	return prefixMayRun + u.Principal + "\x00" + u.Vault + "/" + u.Pipeline
+}
 
 // MACDomain implements MACed.
 func (PipelineUser) MACDomain() string { return "hizo/mac/pipelineuser/1" }
@@ -406,8 +393,10 @@ func (s *Store) PipelineUsers(vault, pipeline string) []PipelineUser {
 	return list[PipelineUser](s, ObjPipelineUser(vault, pipeline, ""))
 }
 
-func isUser(principal string) bool {
-	return isPrincipal(principal) && strings.HasPrefix(principal, "user/")
+// PipelinesRunBy returns the sorted names, VAULT/NAME, of the pipelines that a user or group is
+// allowed to run. The result comes from an index without a MAC, so it must not authorize anything.
+func (s *Store) PipelinesRunBy(principal string) []string {
+	return s.suffixes(prefixMayRun + principal + "\x00")
 }
 
 // apply grants or withdraws the permissions, which must all be for the same pipeline.
@@ -421,16 +410,20 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	}
 	for _, u := range b.Users {
 		switch {
-		case u.Vault != vault || u.Pipeline != pipeline || !isUser(u.Principal):
+		case u.Vault != vault || u.Pipeline != pipeline || !isUser(u.Principal) && !isGroup(u.Principal):
 			return reject(CodeInvalid)
 		case b.Remove:
-			t.del(u.name())
+			t.dropPipelineUser(&u)
 			t.revokeLeases(leasesOfPipelineUser, vault+"/"+pipeline+"/"+u.Principal)
-		case t.enabled(u.Principal) != CodeOK:
+		case isUser(u.Principal) && t.enabled(u.Principal) != CodeOK:
 			return reject(t.enabled(u.Principal))
 		default:
 			u.Changed = t.index
 			t.put(u.name(), &u)
+			t.put(u.indexKey(), &marker{})
+		}
+		if isGroup(u.Principal) {
+			t.touchMark(ObjVaultGrants(vault))
 		}
 	}
 	if len(all[PipelineUser](t, ObjPipelineUser(vault, pipeline, ""))) > MaxPipelineUsers {
@@ -439,19 +432,24 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	return done()
 }
 
+func (t *tx) dropPipelineUser(u *PipelineUser) {
+	t.del(u.name())
+	t.del(u.indexKey())
+}
+
 // removePipelineGrants removes all of a principal's permissions to run pipelines, so that a later
 // principal with the same name does not inherit them.
 func (t *tx) removePipelineGrants(principal string) {
-	for name, o := range t.scan(prefixPipelineUser) {
-		if o.(*PipelineUser).Principal == principal {
-			t.del(name)
-		}
+	prefix := prefixMayRun + principal + "\x00"
+	for key := range t.scan(prefix) {
+		vault, pipeline, _ := strings.Cut(key[len(prefix):], "/")
+		t.dropPipelineUser(&PipelineUser{Vault: vault, Pipeline: pipeline, Principal: principal})
 	}
 }
 
 // checkPipelines checks that the workload-to-pipeline index agrees with the pipelines' identities.
 func (v *verifier) checkPipelines() {
-	runners := 0
+	runners, indexed := 0, 0
 	for name, o := range v.objects {
 		switch o := o.(type) {
 		case *Pipeline:
@@ -466,8 +464,13 @@ func (v *verifier) checkPipelines() {
 			}
 		case *PipelineUser:
 			if name != o.name() || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil ||
-				enabled(v, o.Principal) != CodeOK {
+				v.objects[o.indexKey()] == nil || !isGroup(o.Principal) && enabled(v, o.Principal) != CodeOK {
 				v.reportf("grant %q belongs to no pipeline, or to no enabled user", name)
+			}
+			indexed++
+		case *marker:
+			if strings.HasPrefix(name, prefixMayRun) {
+				indexed--
 			}
 		case *runner:
 			runners--
@@ -477,6 +480,9 @@ func (v *verifier) checkPipelines() {
 				v.reportf("revocation %q belongs to no pipeline", name)
 			}
 		}
+	}
+	if indexed != 0 {
+		v.reportf("%d index entries without a permission to run a pipeline", -indexed)
 	}
 	if runners != 0 {
 		v.reportf("pipelines name %d more workloads than run one", runners)

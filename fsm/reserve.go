@@ -43,7 +43,7 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		*PrincipalDisable, *PrincipalStop, *RoleRevoke, *TokenRevoke, *CredentialRevoke, *PolicyDelete,
 		*PipelineDelete, *PipelineUsersSet, *EncryptedVariableRevocation, *IssuerDelete, *ClaimBindingDelete,
 		*RotationDelete, *RotationPause, *LeaseRoleDelete, *LeaseRevoke, *LeaseRetry, *LeaseForget,
-		*SSODelete, *SSOUnbind, *UpstreamDelete, *IDProviderDelete, *Quarantine, *SealFlag,
+		*SSODelete, *SSOUnbind, *UpstreamDelete, *IDProviderDelete, *Quarantine, *SealFlag, *ShareRemove,
 		// replacing nodes by ones with larger disks, and repairing the clock
 		*JoinTokenPut, *MemberJoin, *MemberApprove, *MemberUpdate, *MemberRemove, *MemberVote, *ClockCorrect:
 		return byNode || slices.ContainsFunc(s.Roles(cmd.Principal), func(b RoleBinding) bool {

@@ -16,7 +16,7 @@ import (
 // disks are full. Then list it either in MayUseReserve or here.
 func TestWhoMayUseTheReserve(t *testing.T) {
 	needSpace := strings.Fields(`Genesis SecretPut SecretRestore SecretPutOnce MetadataPut VaultCreate KeyAdd
-		UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut RootKeyRotate
+		Delegation Share UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut RootKeyRotate
 		PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
 		RotationReset ConsumerPut ConsumerAck ConsumerLeave LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm

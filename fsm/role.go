@@ -1,20 +1,25 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
 
-// RoleBinding grants a role to a principal. It can also be applied as a command, which stores the
-// binding.
+// RoleBinding grants a role to a principal, cluster-wide or in one vault. It can also be applied as
+// a command, which stores the binding.
 type RoleBinding struct {
-	Role, Principal, By string
-	Created             int64
-	MAC                 []byte
-	Changed             uint64
+	Role, Principal string
+	Vault           string // empty for a cluster-wide role
+	Path            string // if set, the role applies only to this secret and those below it
+	By              string
+	Created         int64
+	MAC             []byte
+	Changed         uint64
 }
 
-// roleSet holds all role bindings of one principal, sorted by role.
+// roleSet holds the cluster-wide role bindings of one principal, or its bindings in one vault. They
+// are sorted by role and path.
 type roleSet struct {
 	Bindings []RoleBinding
 	Changed  uint64
@@ -24,31 +29,82 @@ func (o *roleSet) changed() uint64 { return o.Changed }
 
 // RoleRevoke removes a role from a principal. It fails with CodeLastSecurityEngineer for the last
 // enabled SecurityEngineer.
-type RoleRevoke struct{ Role, Principal string }
+type RoleRevoke struct{ Role, Principal, Vault, Path string }
 
-// ObjRoles returns the database key of a principal's role bindings, "roles/PRINCIPAL". The object
-// changes whenever one of those bindings changes.
+// MaxVaultRoles is the maximum number of role bindings of one principal in one vault.
+const MaxVaultRoles = 32
+
+// ObjRoles returns the database key of a principal's cluster-wide role bindings, "roles/PRINCIPAL".
+// Changes to roles in a vault are tracked by ObjVaultGrants.
 func ObjRoles(principal string) string { return "roles/" + principal }
 
-const prefixHolder = "holder/" // index of principals by role
+const (
+	prefixVaultRoles = "vaultroles/"
+	prefixHolder     = "holder/"    // index of principals by cluster-wide role
+	prefixRoleVault  = "rolevault/" // index of the vaults in which a principal has a role
+)
 
 func objHolder(role, principal string) string { return prefixHolder + role + "/" + principal }
+
+// setKey returns the database key of the roleSet that holds the binding.
+func (b *RoleBinding) setKey() string {
+	if b.Vault == "" {
+		return ObjRoles(b.Principal)
+	}
+	return prefixVaultRoles + b.Vault + "/" + b.Principal
+}
+
+// indexKey returns the database key of the binding's index entry. The bindings of one principal in
+// one vault share an entry.
+func (b *RoleBinding) indexKey() string {
+	if b.Vault == "" {
+		return objHolder(b.Role, b.Principal)
+	}
+	return prefixRoleVault + b.Principal + "\x00" + b.Vault
+}
 
 // MACDomain implements MACed.
 func (RoleBinding) MACDomain() string { return "hizo/mac/role/1" }
 
 // MACBody implements MACed. It covers the whole grant.
 func (r RoleBinding) MACBody() []byte {
-	return tuple(nil).text(r.Role).text(r.Principal).text(r.By)
+	return tuple(nil).text(r.Role).text(r.Principal).text(r.Vault).text(r.Path).text(r.By)
 }
 
-// Roles returns the role bindings of a principal such as "user/alice", sorted by role.
+// Roles returns the cluster-wide role bindings of a principal such as "user/alice", sorted by role.
 func (s *Store) Roles(principal string) []RoleBinding {
 	set, _ := read[roleSet](s, ObjRoles(principal))
 	return set.Bindings
 }
 
-// SecurityEngineers counts the enabled principals that have the SecurityEngineer role. The cluster
+// VaultRoles returns the role bindings of a user, workload or group in one vault.
+func (s *Store) VaultRoles(vault, principal string) []RoleBinding {
+	set, _ := read[roleSet](s, prefixVaultRoles+vault+"/"+principal)
+	return set.Bindings
+}
+
+// VaultsWithRoles returns the sorted names of the vaults in which a principal has a role.
+func (s *Store) VaultsWithRoles(principal string) []string {
+	return s.suffixes(prefixRoleVault + principal + "\x00")
+}
+
+// AllVaultRoles returns the role bindings of a principal in all vaults, sorted by vault.
+func (s *Store) AllVaultRoles(principal string) (out []RoleBinding) {
+	for _, vault := range s.VaultsWithRoles(principal) {
+		out = append(out, s.VaultRoles(vault, principal)...)
+	}
+	return out
+}
+
+// VaultBindings returns the role bindings in a vault, or in all vaults if vault is "".
+func (s *Store) VaultBindings(vault string) (out []RoleBinding) {
+	for _, set := range listInVault[roleSet](s, prefixVaultRoles, vault, "") {
+		out = append(out, set.Bindings...)
+	}
+	return out
+}
+
+// SecurityEngineers counts the enabled users that are SecurityEngineers cluster-wide. The cluster
 // ensures that at least one remains.
 func (s *Store) SecurityEngineers() (n int) {
 	prefix := objHolder(RoleSecurityEngineer, "")
@@ -62,7 +118,7 @@ func (s *Store) SecurityEngineers() (n int) {
 	return n
 }
 
-// Bindings returns all role bindings, sorted by principal and role.
+// Bindings returns all cluster-wide role bindings, sorted by principal and role.
 func (s *Store) Bindings() []RoleBinding {
 	var out []RoleBinding
 	for _, set := range list[roleSet](s, ObjRoles("")) {
@@ -72,14 +128,19 @@ func (s *Store) Bindings() []RoleBinding {
 }
 
 func (b *RoleBinding) apply(t *tx) outcome {
-	if !isSegment(b.Role) || !isIdentity(b.Principal) {
+	group := isGroup(b.Principal)
+	switch {
+	case !isSegment(b.Role), !group && !isIdentity(b.Principal), b.Vault == "" && (group || b.Path != ""),
+		b.Path != "" && !isPath(b.Path):
 		return reject(CodeInvalid)
-	}
-	if t.lookup(b.Principal) == nil {
+	case !group && t.lookup(b.Principal) == nil, b.Vault != "" && t.lookup(ObjVault(b.Vault)) == nil:
 		return reject(CodeNotFound)
-	}
-	if !t.addRoleBinding(*b) {
+	case b.Vault != "" && b.Role == RoleSecurityEngineer && t.lookup(ObjDelegation(b.Vault)) == nil:
+		return reject(CodeDenied)
+	case !t.addRoleBinding(*b):
 		return reject(CodeExists)
+	case len(find[roleSet](t, b.setKey()).Bindings) > MaxVaultRoles:
+		return reject(CodeLimit)
 	}
 	return done()
 }
@@ -88,41 +149,49 @@ func (b *RoleBinding) apply(t *tx) outcome {
 func (t *tx) addRoleBinding(b RoleBinding) bool {
 	b.Created, b.Changed = t.time, t.index
 	next := roleSet{Changed: t.index}
-	if have := find[roleSet](t, ObjRoles(b.Principal)); have != nil {
+	if have := find[roleSet](t, b.setKey()); have != nil {
 		next.Bindings = slices.Clone(have.Bindings)
 	}
-	at, found := slices.BinarySearchFunc(next.Bindings, b.Role, byRole)
+	at, found := slices.BinarySearchFunc(next.Bindings, b, byRole)
 	if found {
 		return false
 	}
 	next.Bindings = slices.Insert(next.Bindings, at, b)
-	t.put(ObjRoles(b.Principal), &next)
-	t.put(objHolder(b.Role, b.Principal), &marker{})
+	t.put(b.setKey(), &next)
+	t.put(b.indexKey(), &marker{})
+	if b.Vault != "" {
+		t.touchMark(ObjVaultGrants(b.Vault))
+	}
 	return true
 }
 
-func byRole(b RoleBinding, role string) int { return strings.Compare(b.Role, role) }
+func byRole(a, b RoleBinding) int {
+	return cmp.Or(strings.Compare(a.Role, b.Role), strings.Compare(a.Path, b.Path))
+}
 
-func (b *RoleRevoke) apply(t *tx) outcome {
-	have := find[roleSet](t, ObjRoles(b.Principal))
-	if have == nil {
+func (r *RoleRevoke) apply(t *tx) outcome {
+	b := RoleBinding{Role: r.Role, Principal: r.Principal, Vault: r.Vault, Path: r.Path}
+	have := find[roleSet](t, b.setKey())
+	if have == nil || b.Vault != "" && !isSegment(b.Vault) {
 		return reject(CodeNotFound)
 	}
-	at, found := slices.BinarySearchFunc(have.Bindings, b.Role, byRole)
+	at, found := slices.BinarySearchFunc(have.Bindings, b, byRole)
 	if !found {
 		return reject(CodeNotFound)
 	}
-	if b.Role == RoleSecurityEngineer && t.isLastSecurityEngineer(b.Principal) {
+	if b.Vault != "" {
+		t.touchMark(ObjVaultGrants(b.Vault))
+	} else if b.Role == RoleSecurityEngineer && t.isLastSecurityEngineer(b.Principal) {
 		return reject(CodeLastSecurityEngineer)
 	}
-	t.del(objHolder(b.Role, b.Principal))
+	if b.Vault == "" || len(have.Bindings) == 1 {
+		t.del(b.indexKey())
+	}
 	if len(have.Bindings) == 1 {
-		t.del(ObjRoles(b.Principal))
+		t.del(b.setKey())
 		return done()
 	}
-	t.put(ObjRoles(b.Principal), &roleSet{
-		Bindings: slices.Delete(slices.Clone(have.Bindings), at, at+1), Changed: t.index,
-	})
+	t.put(b.setKey(), &roleSet{Bindings: slices.Delete(slices.Clone(have.Bindings), at, at+1), Changed: t.index})
 	return done()
 }
 
@@ -138,4 +207,38 @@ func (t *tx) isLastSecurityEngineer(name string) bool {
 		}
 	}
 	return true
+}
+
+// checkRoles checks the role bindings and their indexes, and that a SecurityEngineer is left.
+func (v *verifier) checkRoles() {
+	indexed, engineers, able := map[string]bool{}, 0, 0
+	for name, o := range v.objects {
+		set, ok := o.(*roleSet)
+		if !ok {
+			continue
+		}
+		if len(set.Bindings) == 0 {
+			v.reportf("%q is empty", name)
+		}
+		for i, b := range set.Bindings {
+			indexed[b.indexKey()] = true
+			if b.setKey() != name || v.objects[b.indexKey()] == nil || i > 0 && byRole(set.Bindings[i-1], b) >= 0 ||
+				v.objects[b.Principal] == nil && !isGroup(b.Principal) {
+				v.reportf("role binding %q of %q is out of place", b.Role, b.Principal)
+			}
+			if b.Role == RoleSecurityEngineer && b.Vault == "" {
+				if engineers++; !v.disabled(b.Principal) {
+					able++
+				}
+			}
+		}
+	}
+	if engineers > 0 && able == 0 {
+		v.reportf("no enabled SecurityEngineer is left")
+	}
+	for name := range v.objects {
+		if !indexed[name] && (strings.HasPrefix(name, prefixHolder) || strings.HasPrefix(name, prefixRoleVault)) {
+			v.reportf("%q is an index entry without a role binding", name)
+		}
+	}
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"iter"
 	"maps"
 	"slices"
@@ -18,13 +17,16 @@ import (
 // start key. Both slices are valid only until the next iteration. A closed store yields nothing.
 func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
+		if from > prefix && !strings.HasPrefix(from, prefix) {
+			return // the start key sorts after all keys with the prefix
+		}
 		d := s.acquire()
 		if d == nil {
 			return
 		}
 		defer d.Release()
 		it, err := db.Pebble(d).NewIter(&pebble.IterOptions{
-			LowerBound: []byte(cmp.Or(from, prefix)), UpperBound: prefixEnd(prefix),
+			LowerBound: []byte(max(from, prefix)), UpperBound: prefixEnd(prefix),
 		})
 		if err != nil {
 			s.fatal(err)
@@ -55,6 +57,14 @@ func (s *Store) count(prefix string) (n int) {
 		n++
 	}
 	return n
+}
+
+// suffixes returns the committed keys that begin with prefix, without that prefix.
+func (s *Store) suffixes(prefix string) (list []string) {
+	for key := range s.keys(prefix, "") {
+		list = append(list, string(key[len(prefix):]))
+	}
+	return list
 }
 
 // prefixEnd returns the smallest key that is greater than all keys with the prefix, or nil if there
@@ -187,9 +197,15 @@ func (s *Store) UsersAfter(after string) iter.Seq2[string, User] {
 	return listAfter[User](s, ObjUser(""), after)
 }
 
-// WorkloadsAfter is like UsersAfter, for workloads.
-func (s *Store) WorkloadsAfter(after string) iter.Seq2[string, Workload] {
-	return listAfter[Workload](s, ObjWorkload(""), after)
+// WorkloadsAfter yields the workloads of a vault, or of all vaults if vault is "". They are sorted
+// by VAULT/NAME, and begin with the first such name after the given one.
+func (s *Store) WorkloadsAfter(vault, after string) iter.Seq2[string, Workload] {
+	return listInVault[Workload](s, "workload/", vault, after)
+}
+
+// PipelinesAfter is like WorkloadsAfter, for pipelines.
+func (s *Store) PipelinesAfter(vault, after string) iter.Seq2[string, Pipeline] {
+	return listInVault[Pipeline](s, "pipeline/", vault, after)
 }
 
 // VaultsAfter is like UsersAfter, for vaults.
@@ -207,9 +223,9 @@ func (s *Store) IssuersAfter(after string) iter.Seq2[string, Issuer] {
 	return listAfter[Issuer](s, ObjIssuer(""), after)
 }
 
-// ClaimBindingsAfter is like UsersAfter, for claim bindings.
-func (s *Store) ClaimBindingsAfter(after string) iter.Seq2[string, ClaimBinding] {
-	return listAfter[ClaimBinding](s, ObjClaimBinding(""), after)
+// ClaimBindingsAfter is like WorkloadsAfter, for claim bindings.
+func (s *Store) ClaimBindingsAfter(vault, after string) iter.Seq2[string, ClaimBinding] {
+	return listInVault[ClaimBinding](s, "claimbinding/", vault, after)
 }
 
 // LeaseRolesAfter is like UsersAfter, for the lease roles of one vault.
@@ -217,24 +233,31 @@ func (s *Store) LeaseRolesAfter(vault, after string) iter.Seq2[string, LeaseRole
 	return listAfter[LeaseRole](s, ObjLeaseRole(vault, ""), after)
 }
 
-// RotationsAfter is like UsersAfter, for the rotations of one vault, sorted by path. If vault is
-// "", it yields the rotations of all vaults, sorted by VAULT/PATH.
+// RotationsAfter is like WorkloadsAfter, for rotations.
 func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] {
-	if vault == "" {
-		return listAfter[Rotation](s, "rotation/", after)
-	}
-	return listAfter[Rotation](s, ObjRotation(vault, ""), after)
+	return listInVault[Rotation](s, "rotation/", vault, after)
 }
 
-// listAfter yields the objects whose keys have the given prefix and sort after prefix+after. No
-// database iterator is open during a yield, so the caller may read other objects.
+// listAfter yields the objects whose keys have the given prefix and sort after prefix+after, each
+// with the rest of its key. No database iterator is open during a yield, so the caller may read
+// other objects.
 func listAfter[T any](s *Store, prefix, after string) iter.Seq2[string, T] {
+	return listInVault[T](s, prefix, "", after)
+}
+
+// listInVault is like listAfter. Unless vault is "", it yields only the keys that continue with
+// that vault's name.
+func listInVault[T any](s *Store, prefix, vault, after string) iter.Seq2[string, T] {
 	const batch = 32
+	within := prefix
+	if vault != "" {
+		within += vault + "/"
+	}
 	return func(yield func(string, T) bool) {
 		for last := prefix + after; ; {
 			var names []string
 			var objects []*T
-			for name, o := range s.scan(prefix, last+"\x00") {
+			for name, o := range s.scan(within, last+"\x00") {
 				names, objects = append(names, name), append(objects, o.(*T))
 				if len(names) == batch {
 					break

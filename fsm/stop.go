@@ -1,7 +1,5 @@
 package fsm
 
-import "slices"
-
 // PrincipalStop atomically disables a principal and requests emergency rotations of the listed
 // secrets. An emergency rotation revokes the old value as soon as the new value is current, without
 // waiting for the grace period or for clients. Secrets without a configured rotation are skipped,
@@ -61,13 +59,6 @@ func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 		}
 	}
 	return out
-}
-
-// PipelineUsersOf returns a user's permissions to run pipelines.
-func (s *Store) PipelineUsersOf(principal string) []PipelineUser {
-	return slices.DeleteFunc(list[PipelineUser](s, prefixPipelineUser), func(u PipelineUser) bool {
-		return u.Principal != principal
-	})
 }
 
 func (b *PrincipalStop) apply(t *tx) outcome {

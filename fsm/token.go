@@ -28,6 +28,7 @@ type Token struct {
 	BindingEpoch uint64
 	// verified claims that the claim binding copied from the identity provider's token, sorted
 	Claims  []Claim
+	Groups  []string // the user's groups at the single sign-on provider, sorted, without "group/"
 	Changed uint64
 }
 
@@ -102,7 +103,7 @@ func (Token) MACDomain() string { return "hizo/mac/token/1" }
 func (t Token) MACBody() []byte {
 	return tuple(nil).bytes(t.Hash).text(t.Principal).text(t.Method).
 		number(uint64(t.Issued)).number(uint64(t.Expires)).number(uint64(t.MaxExpires)).
-		text(t.Issuer).number(t.IssuerEpoch).text(t.Binding).number(t.BindingEpoch).claims(t.Claims)
+		text(t.Issuer).number(t.IssuerEpoch).text(t.Binding).number(t.BindingEpoch).claims(t.Claims).texts(t.Groups)
 }
 
 // Token returns the token with the given hash, unless it was revoked. The token may have expired,

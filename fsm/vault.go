@@ -61,3 +61,53 @@ func (b *VaultCreate) apply(t *tx) outcome {
 	t.putKey(b.Key)
 	return done()
 }
+
+// Delegation lets a vault have its own SecurityEngineers, and limits what they can do to the rest of
+// the cluster. When applied as a command, it creates or replaces the delegation.
+type Delegation struct {
+	Vault   string
+	Quota   uint32   // the vault's part of each shared limit, in percent from 1 to 100
+	Allow   []string // the servers, commands and ID token audiences that the vault may use, sorted
+	By      string
+	MAC     []byte
+	Changed uint64 // set by Apply
+}
+
+// MaxAllowed is the maximum length of Delegation.Allow.
+const MaxAllowed = 256
+
+// ObjDelegation returns the database key of a vault's Delegation.
+func ObjDelegation(vault string) string { return "delegation/" + vault }
+
+// ObjVaultGrants returns the database key of a change mark. It changes with the roles in a vault,
+// the vault's shares, and the groups that may run its pipelines. Each vault has its own mark, so
+// that one team's changes cannot make another team's requests stale.
+func ObjVaultGrants(vault string) string { return "vaultgrants/" + vault }
+
+func (d *Delegation) changed() uint64 { return d.Changed }
+
+// MACDomain implements MACed.
+func (Delegation) MACDomain() string { return "hizo/mac/delegation/1" }
+
+// MACBody implements MACed. It covers everything that Apply does not set.
+func (d Delegation) MACBody() []byte {
+	return tuple(nil).text(d.Vault).number(uint64(d.Quota)).texts(d.Allow).text(d.By)
+}
+
+// Delegation returns the delegation of a vault, and whether the vault is delegated.
+func (s *Store) Delegation(vault string) (Delegation, bool) {
+	return read[Delegation](s, ObjDelegation(vault))
+}
+
+func (d *Delegation) apply(t *tx) outcome {
+	if d.Quota < 1 || d.Quota > 100 || len(d.Allow) > MaxAllowed {
+		return reject(CodeInvalid)
+	}
+	if t.lookup(ObjVault(d.Vault)) == nil {
+		return reject(CodeNotFound)
+	}
+	next := *d
+	next.Changed = t.index
+	t.put(ObjDelegation(d.Vault), &next)
+	return done()
+}

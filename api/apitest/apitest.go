@@ -6,7 +6,7 @@
 //	alice := c.Engineer                       // SecurityEngineer, Operator and Auditor
 //	alice.Vaults().CreateVault(ctx, …)
 //	bob := c.User("bob")                      // a user without roles, logged in
-//	train := c.Workload("train", `permit(…)`) // a workload with a policy, logged in
+//	train := c.Workload("ml/train", `permit(…)`) // a workload with a policy, logged in
 package apitest
 
 import (
@@ -15,6 +15,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"net"
+	"path"
 	"sync"
 	"testing"
 
@@ -354,14 +355,15 @@ func (c *Cluster) User(user string, roles ...string) *Session {
 	return c.Login(user)
 }
 
-// Workload creates a workload and logs in as that workload with a single-use secret ID. If the
-// policy argument is not empty, it is stored as a policy.
+// Workload creates the workload VAULT/NAME, and its vault if necessary. It logs in as that workload
+// with a single-use secret ID. If the policy argument is not empty, it is stored as a policy.
 func (c *Cluster) Workload(name, policy string) *Session {
 	c.T.Helper()
 	ctx := c.T.Context()
+	c.Vault(path.Dir(name))
 	c.must(c.Engineer.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: name}))
 	if policy != "" {
-		c.must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "workload-" + name, Text: policy}))
+		c.must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "workload-" + path.Base(name), Text: policy}))
 	}
 	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: name})
 	if err != nil {
@@ -376,10 +378,36 @@ func (c *Cluster) Workload(name, policy string) *Session {
 	return c.As(out)
 }
 
-// Vault creates a vault.
+// Vault creates a vault, unless it exists.
 func (c *Cluster) Vault(name string) {
 	c.T.Helper()
-	c.must(c.Engineer.Vaults().CreateVault(c.T.Context(), &hizov1.CreateVaultRequest{Name: name}))
+	_, err := c.Engineer.Vaults().CreateVault(c.T.Context(), &hizov1.CreateVaultRequest{Name: name})
+	if Reason(err) != hizov1.ReasonExists {
+		c.must(nil, err)
+	}
+}
+
+// Team creates and delegates a vault with the given allowlist, and logs in a new user who is a
+// SecurityEngineer only there.
+func (c *Cluster) Team(vault, lead string, allow ...string) *Session {
+	c.T.Helper()
+	c.Vault(vault)
+	c.must(c.Engineer.Vaults().Delegate(c.T.Context(), &hizov1.DelegateRequest{Name: vault, Allow: allow}))
+	s := c.User(lead)
+	c.Grant("SecurityEngineer", lead, vault)
+	return s
+}
+
+// Grant grants a role in a vault.
+func (c *Cluster) Grant(role, principal, vault string) {
+	c.T.Helper()
+	c.must(c.Engineer.Identities().GrantRole(c.T.Context(), &hizov1.RoleRequest{Role: role, Name: principal, Vault: vault}))
+}
+
+// Share shares a resource, such as hizo://ml/db, with a vault.
+func (c *Cluster) Share(resource, with string) {
+	c.T.Helper()
+	c.must(c.Engineer.Vaults().AddShare(c.T.Context(), &hizov1.ShareRequest{Resource: resource, With: with}))
 }
 
 // Put stores a secret with a single field, and returns the new version number.

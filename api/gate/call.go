@@ -24,6 +24,8 @@ type Subject struct {
 	Detail   string          // extra text for the audit record; must not contain secret values
 	Ref      *name.Reference // requested secret field and version; nil unless Action is policy.Inject
 	Granted  bool            // true if the definition of the caller's pipeline allows this access
+	// Shared is true if the access to a secret in another vault goes through a shared upstream.
+	Shared bool
 	// advice for the error message if the call is denied; set only if Granted is false
 	Hint     string
 	Fallback policy.Action // if no policy applies to Action, this action is authorized instead
@@ -32,6 +34,15 @@ type Subject struct {
 // OnSystem returns the subject for an action on the cluster as a whole.
 func OnSystem(action policy.Action) Subject {
 	return Subject{Action: action, Resource: policy.System()}
+}
+
+// OnVault returns the subject for an action on a vault. If vault is "", the subject is for a list
+// that spans the caller's vaults. Such a list must be built from Result.Vaults.
+func OnVault(action policy.Action, vault string) Subject {
+	if vault == "" {
+		return Subject{Action: action, Resource: policy.AnyVault()}
+	}
+	return Subject{Action: action, Resource: policy.Vault(vault), Name: vault}
 }
 
 // OnIdentity returns the subject for an action on a user, a workload or a node.
@@ -101,6 +112,8 @@ type Attempt struct {
 	reads      []fsm.Read
 	extraReads []fsm.Read // more objects that the decision depends on, added by DependOn
 
+	vaultRoles vaultRoles // the result of the last call to bindingsIn
+
 	confirmed bool       // whether the call requires a passkey signature; see needsSignature
 	signed    *signature // the verified passkey signature, or nil
 	start     *start     // set if the call carries a login credential instead of a token; see Gate.Start
@@ -116,11 +129,11 @@ type Ordering struct {
 // DependOn records that the attempt depends on a stored object, by adding the object to the read
 // set. If the object changes before the command is applied, the state machine rejects the command
 // and the gate retries. Call DependOn before reading the object.
-func (a *Attempt) DependOn(object string) { a.dependOnIndex(object, a.Store.Index(object)) }
+func (a *Attempt) DependOn(object string) { a.DependOnIndex(object, a.Store.Index(object)) }
 
-// dependOnIndex is like DependOn, for an object that has already been read. The `index` argument is
+// DependOnIndex is like DependOn, for an object that has already been read. The `index` argument is
 // the Raft log index at which the object had last changed when it was read.
-func (a *Attempt) dependOnIndex(object string, index uint64) {
+func (a *Attempt) DependOnIndex(object string, index uint64) {
 	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
 

@@ -168,8 +168,9 @@ func attemptOf(ctx context.Context, request [16]byte) uint64 {
 // something changes, such as the principal's roles, the gate creates a new Caller.
 type Caller struct {
 	Principal  name.Principal
-	Name       string // principal name, such as "user/alice"
-	Roles      []string
+	Name       string   // principal name, such as "user/alice"
+	Roles      []string // cluster-wide roles; see Attempt.RolesIn for the others
+	Groups     []string // groups at the single sign-on provider, without "group/"
 	Method     string   // login method
 	TokenHash  [32]byte // identifies the token in the store without revealing it
 	Expires    int64    // token expiry in Unix milliseconds
@@ -338,7 +339,7 @@ func (g *Gate) loadCaller(ctx context.Context, a *Attempt, token *fsm.Token, rea
 		reads, claims = append(reads, rest...), federation.Facts(token.Claims)
 	}
 	return &Caller{
-		Principal: principal, Name: token.Principal, Roles: roles, Method: token.Method,
+		Principal: principal, Name: token.Principal, Roles: roles, Groups: token.Groups, Method: token.Method,
 		Expires: token.Expires, MaxExpires: token.MaxExpires, Claims: claims, Issuer: token.Issuer,
 		Binding: token.Binding, token: *token, reads: reads, limits: g.limiter.Principal(token.Principal),
 	}, nil
@@ -371,11 +372,12 @@ func (v View) Enabled(p name.Principal) (bool, error) {
 	return false, nil
 }
 
-// rolesOf returns the roles that a principal holds.
+// rolesOf returns the cluster-wide roles that a principal holds.
 func (v View) rolesOf(principal string) ([]string, error) {
 	bindings := v.Store.Roles(principal)
 	roles := make([]string, 0, len(bindings))
 	for _, b := range bindings {
+		b.Principal, b.Vault = principal, "" // a binding that was copied from another key must fail
 		if err := v.VerifyMAC(b, b.MAC, fsm.ObjRoles(principal)); err != nil {
 			return nil, err
 		}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
@@ -41,6 +40,8 @@ type verdictKey struct {
 	name     string
 	detail   string
 	granted  bool
+	roles    uint8 // policy.RoleMask of the roles that count
+	foreign  bool
 }
 
 // evictCaller removes the caller from the cache, so that the next attempt authenticates it again.
@@ -139,13 +140,21 @@ func (g *Gate) Allows(a *Attempt, t Subject) bool {
 // vault. Like Allows, it is only a query and grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
-	return err == nil && set.AllowsSomeSecret(a.policyRequest(&Subject{Action: action}), vault)
+	if err != nil {
+		return false
+	}
+	q, err := a.policyRequest(&Subject{Action: action, Resource: policy.Vault(vault)})
+	return err == nil && set.AllowsSomeSecret(q, vault)
 }
 
 func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
+	q, err := a.policyRequest(t)
+	if err != nil {
+		return nil, err
+	}
 	key := verdictKey{
 		caller: a.Caller.cacheKey, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail,
-		granted: t.Granted,
+		granted: t.Granted, roles: policy.RoleMask(q.Roles), foreign: q.Foreign,
 	}
 	// Use a cached decision only if the caller's token, the caller's roles and the policies are all
 	// unchanged. The authenticate method has already checked that a.Caller is up to date.
@@ -158,9 +167,9 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	if err != nil {
 		return nil, err
 	}
-	decision := set.Decide(a.policyRequest(t))
+	decision := set.Decide(q)
 	if t.Fallback != "" && !decision.Allowed && len(decision.Policies) == 0 {
-		q, before := a.policyRequest(t), decision
+		q, before := q, decision
 		q.Action = t.Fallback
 		second := set.Decide(q)
 		// If the fallback action is denied too, keep the decision for the original action, which
@@ -173,7 +182,7 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	}
 	v := &verdict{
 		decision:          decision,
-		needsNoPermission: decision.Allowed && policy.NeedsNoPermission(a.policyRequest(t)),
+		needsNoPermission: decision.Allowed && policy.NeedsNoPermission(q),
 		granted:           t.Granted,
 		set:               set,
 		reads: append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...),
@@ -193,12 +202,13 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	return v, nil
 }
 
-func (a *Attempt) policyRequest(t *Subject) policy.Request {
-	return policy.Request{
-		Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: t.Action, Resource: t.Resource,
-		Time: time.UnixMilli(a.Now), Addr: a.origin.addr, Method: a.Caller.Method, Granted: t.Granted,
-		Claims: a.Caller.Claims, Confirmed: a.confirmed,
+// policyRequest returns the policy request for an action of the caller.
+func (a *Attempt) policyRequest(t *Subject) (policy.Request, error) {
+	runVault := ""
+	if a.run != nil {
+		runVault = a.run.Pipeline.Vault
 	}
+	return a.RequestOf(a.Caller, runVault, t)
 }
 
 func firstDenied(verdicts []*verdict) *verdict {
@@ -220,9 +230,9 @@ func (v *verdict) denied(a *Attempt) error {
 			t = a.Subjects[i]
 		}
 	}
-	if v.set != nil {
-		if list := reasons(v.set.Explain(a.policyRequest(&t)), &t); len(list) > 0 {
-			missing = list[0]
+	if q, err := a.policyRequest(&t); v.set != nil && err == nil {
+		if list := reasons(v.set.Explain(q), &t); len(list) > 0 {
+			missing = list[0] + a.scopeHint(&t)
 		}
 	}
 	on := ""

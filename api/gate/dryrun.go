@@ -12,14 +12,16 @@ func (a *Attempt) Policies() (*policy.Set, error) {
 	return set, err
 }
 
-// PolicyRequestFor returns a policy request with the given principal and its roles filled in. It
-// returns enabled == false if the principal does not exist or is disabled.
-func (v View) PolicyRequestFor(principal string) (r policy.Request, enabled bool, err error) {
-	if r.Principal, err = name.ParsePrincipal(principal); err != nil {
-		return r, false, err
+// Lookup returns a user, workload or group with its cluster-wide roles, for use with RequestOf. How
+// it logs in is unknown. A group is returned as an unnamed user who is only a member of that group.
+// The result is not enabled if the principal does not exist or is disabled.
+func (v View) Lookup(p name.Principal) (who *Caller, enabled bool, err error) {
+	if p.Kind == name.KindGroup {
+		return &Caller{Principal: name.Principal{Kind: name.KindUser}, Name: p.String(), Groups: []string{p.Name}}, true, nil
 	}
-	if enabled, err = v.Enabled(r.Principal); err == nil && enabled && policy.CanHold(r.Principal.Kind) {
-		r.Roles, err = v.rolesOf(principal)
+	who = &Caller{Principal: p, Name: p.String()}
+	if enabled, err = v.Enabled(p); err == nil {
+		who.Roles, err = v.rolesOf(who.Name)
 	}
-	return r, enabled && err == nil, err
+	return who, enabled && err == nil, err
 }

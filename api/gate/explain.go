@@ -23,18 +23,20 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	if err != nil {
 		return Explanation{}, err
 	}
-	roles, err := a.rolesOf(p.String())
-	if err != nil {
-		return Explanation{}, err
+	who, enabled := a.Caller, true
+	if p != who.Principal {
+		if who, enabled, err = a.Lookup(p); err != nil {
+			return Explanation{}, err
+		}
 	}
-	run, err := a.runOf(p, pipeline)
+	run, err := a.runOf(who, pipeline)
 	if err != nil {
 		return Explanation{}, err
 	}
 	run.MarkGranted(&t)
-	question := a.policyRequest(&t)
-	if p != a.Caller.Principal { // another principal's login method and claims are unknown, so omit them
-		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
+	question, err := a.RequestOf(who, run.Pipeline.Vault, &t)
+	if err != nil {
+		return Explanation{}, err
 	}
 	e := Explanation{Explanation: set.Explain(question)}
 	if t.Fallback != "" && !e.Allowed && len(e.Policies) == 0 {
@@ -48,12 +50,11 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 		!set.Decide(question).Allowed {
 		e.Only = slices.Compact(slices.Sorted(slices.Values(run.refs[name.Scheme+t.Name])))
 	}
-	enabled, err := a.Enabled(p)
-	if err == nil && !enabled {
+	if !enabled {
 		e.Allowed, e.Only = false, nil
 		e.Missing = append([]string{fmt.Sprintf("%s does not exist or is disabled", p)}, e.Missing...)
 	}
-	return e, err
+	return e, nil
 }
 
 // reasons lists why the request t is denied. The first entry appears in the client's error message.

@@ -16,7 +16,8 @@ type Run struct {
 	Pipeline fsm.Pipeline
 	// VAULT/NAME; empty if the principal has no pipeline, or requested a pipeline that it may not
 	// run
-	Name string
+	Name  string
+	Group string // "group/NAME" if the user runs the pipeline as a member of that group
 
 	who   name.Principal
 	named string // pipeline that the principal requested, if any
@@ -28,12 +29,13 @@ type Run struct {
 // pipeline. A user names a pipeline in the request, and needs permission to run it. If the pipeline
 // or the permission changes before the Raft command is applied, the gate retries the call.
 func (a *Attempt) CallerRun() (*Run, error) {
-	run, err := a.runOf(a.Caller.Principal, a.named)
+	run, err := a.runOf(a.Caller, a.named)
 	a.run = run
 	return run, err
 }
 
-func (a *Attempt) runOf(who name.Principal, named string) (*Run, error) {
+func (a *Attempt) runOf(caller *Caller, named string) (*Run, error) {
+	who := caller.Principal
 	var n name.PipelineName
 	var err error
 	if named != "" {
@@ -43,15 +45,21 @@ func (a *Attempt) runOf(who name.Principal, named string) (*Run, error) {
 	}
 	var p fsm.Pipeline
 	var runs bool
+	var grantee string
 	switch {
 	case who.Kind == name.KindWorkload:
 		p, runs, err = a.pipelineOfWorkload(who.String())
 	case who.Kind == name.KindUser && named != "":
-		p, runs, err = a.pipelineOfUser(who.String(), n)
+		if grantee, err = a.runsAs(caller, n); grantee != "" {
+			p, runs, err = a.FindPipeline(n)
+		}
 	}
 	run := &Run{who: who, named: named}
 	if err != nil || !runs || named != "" && named != p.Vault+"/"+p.Name {
 		return run, err
+	}
+	if grantee != caller.Name {
+		run.Group = grantee
 	}
 	run.Pipeline, run.Name, run.refs = p, p.Vault+"/"+p.Name, map[string][]string{}
 	for _, v := range p.Variables {
@@ -63,22 +71,36 @@ func (a *Attempt) runOf(who name.Principal, named string) (*Run, error) {
 	return run, nil
 }
 
-func (a *Attempt) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline, bool, error) {
-	object := fsm.ObjPipelineUser(n.Vault, n.Name, who)
-	stored, ok := a.Store.PipelineUser(n.Vault, n.Name, who)
-	a.dependOnIndex(object, stored.Changed)
-	if !ok {
-		return fsm.Pipeline{}, false, nil
+// MayRun reports whether the caller is a user who is allowed to run a pipeline.
+func (a *Attempt) MayRun(n name.PipelineName) (bool, error) {
+	grantee, err := a.runsAs(a.Caller, n)
+	return grantee != "", err
+}
+
+// runsAs returns the user or group whose permission lets a user run a pipeline, or "".
+func (a *Attempt) runsAs(who *Caller, n name.PipelineName) (string, error) {
+	if len(who.Groups) > 0 {
+		a.dependOnGrants(n.Vault)
 	}
-	// Verify the MAC against the requested names rather than the stored ones. Otherwise an attacker
-	// with disk access could gain access by copying the valid record of another user or pipeline to
-	// this storage key.
-	if err := a.VerifyMAC(fsm.PipelineUser{
-		Vault: n.Vault, Pipeline: n.Name, Principal: who,
-	}, stored.MAC, object); err != nil {
-		return fsm.Pipeline{}, false, err
+	for grantee := range who.Grantees() {
+		object := fsm.ObjPipelineUser(n.Vault, n.Name, grantee)
+		stored, ok := a.Store.PipelineUser(n.Vault, n.Name, grantee)
+		if grantee == who.Name {
+			a.DependOnIndex(object, stored.Changed)
+		}
+		if !ok {
+			continue
+		}
+		// Verify the MAC against the requested names rather than the stored ones. Otherwise an
+		// attacker with disk access could gain access by copying the valid record of another user
+		// or pipeline to this storage key.
+		asked := fsm.PipelineUser{Vault: n.Vault, Pipeline: n.Name, Principal: grantee}
+		if err := a.VerifyMAC(asked, stored.MAC, object); err != nil {
+			return "", err
+		}
+		return grantee, nil
 	}
-	return a.FindPipeline(n)
+	return "", nil
 }
 
 func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
@@ -102,7 +124,7 @@ func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
 	p, ok := a.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
-		a.dependOnIndex(fsm.ObjPipeline(n.Vault, n.Name), 0)
+		a.DependOnIndex(fsm.ObjPipeline(n.Vault, n.Name), 0)
 		return p, false, nil
 	}
 	return p, true, a.dependOnPipeline(&p)
@@ -110,7 +132,7 @@ func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) 
 
 func (a *Attempt) dependOnPipeline(p *fsm.Pipeline) error {
 	object := fsm.ObjPipeline(p.Vault, p.Name)
-	a.dependOnIndex(object, p.Changed)
+	a.DependOnIndex(object, p.Changed)
 	return a.VerifyMAC(p, p.MAC, object)
 }
 
@@ -190,8 +212,8 @@ func (run *Run) hint(t *Subject) string {
 	case run.named != "":
 		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline identity add %[1]s %s`", run.named, run.who.Name)
 	case t.Action == policy.Open:
-		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add VAULT/NAME %s`",
-			run.who, run.who.Name)
+		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s/NAME %s`",
+			run.who, run.who.Vault(), run.who.Name)
 	}
 	return ""
 }

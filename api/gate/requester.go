@@ -37,8 +37,8 @@ func (g *Gate) AttemptOf(r *fsm.Requester) (*Attempt, error) {
 	}
 	rolesKey := fsm.ObjRoles(login.Principal)
 	a.named, a.Caller = r.Pipeline, &Caller{
-		Principal: principal, Name: login.Principal, Method: login.Method,
-		// Cached decisions depend on nothing of a caller but its name and roles.
+		Principal: principal, Name: login.Principal, Method: login.Method, Groups: login.Groups,
+		// Cached decisions depend on nothing of a caller but its name and the roles that count.
 		cacheKey: sha256.Sum256([]byte(rolesKey)), reads: []fsm.Read{{Object: rolesKey, Index: a.Store.Index(rolesKey)}},
 	}
 	if a.Caller.Roles, err = a.rolesOf(login.Principal); err != nil {

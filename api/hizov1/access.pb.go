@@ -151,9 +151,9 @@ func (x *WhoCanResponse) GetOmitted() uint32 {
 type AccessPath struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // One of: reveal, inject, connect.
-	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`     // One of: role, pipeline, policy.
-	Name      string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`     // name of the role, pipeline or policy
+	Action    string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // One of: reveal, inject, connect, put.
+	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`     // One of: role, pipeline, policy, share.
+	Name      string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`     // name of the role, pipeline or policy, or the vault of a share
 	// the pipeline variables that give access, in the format of SetVariablesRequest.unset
 	Variables []string `protobuf:"bytes,5,rep,name=variables,proto3" json:"variables,omitempty"`
 	// If `kind` is "pipeline", the pipeline's references to the secret. Otherwise, the upstream

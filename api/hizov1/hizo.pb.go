@@ -228,9 +228,11 @@ func (x *LoginCertificateRequest) GetTtlSeconds() int64 {
 }
 
 type LoginTokenRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Token    string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`       // Required.
-	Workload string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the JWT allows logging in as several workloads
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Token string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // Required.
+	// VAULT/NAME, or only VAULT. Needed if the vault is delegated and the request names no pipeline,
+	// or if the JWT allows logging in as several workloads.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
 	// Required. 32 random bytes, generated once per login and reused for its retries.
 	ClientKey     []byte `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
 	TtlSeconds    int64  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
@@ -298,7 +300,7 @@ func (x *LoginTokenRequest) GetTtlSeconds() int64 {
 
 type LoginSPIFFERequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the SPIFFE ID allows logging in as several workloads
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"` // as in LoginTokenRequest
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -694,6 +696,8 @@ type WhoAmIResponse struct {
 	Binding       string            `protobuf:"bytes,8,opt,name=binding,proto3" json:"binding,omitempty"`
 	Claims        map[string]string `protobuf:"bytes,9,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	IssuedUnix    int64             `protobuf:"varint,10,opt,name=issued_unix,json=issuedUnix,proto3" json:"issued_unix,omitempty"` // time of the login
+	VaultRoles    []*RoleBinding    `protobuf:"bytes,11,rep,name=vault_roles,json=vaultRoles,proto3" json:"vault_roles,omitempty"`  // roles in single vaults; `roles` are cluster-wide
+	Groups        []string          `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`                            // groups at the single sign-on provider
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -798,6 +802,20 @@ func (x *WhoAmIResponse) GetIssuedUnix() int64 {
 	return 0
 }
 
+func (x *WhoAmIResponse) GetVaultRoles() []*RoleBinding {
+	if x != nil {
+		return x.VaultRoles
+	}
+	return nil
+}
+
+func (x *WhoAmIResponse) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 type CreateVaultRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
@@ -847,6 +865,8 @@ type Vault struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	KeyGeneration uint32                 `protobuf:"varint,2,opt,name=key_generation,json=keyGeneration,proto3" json:"key_generation,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	QuotaPercent  uint32                 `protobuf:"varint,4,opt,name=quota_percent,json=quotaPercent,proto3" json:"quota_percent,omitempty"` // 0 if the vault is not delegated
+	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`                                    // what a delegated vault can reach
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -902,6 +922,405 @@ func (x *Vault) GetCreatedUnix() int64 {
 	return 0
 }
 
+func (x *Vault) GetQuotaPercent() uint32 {
+	if x != nil {
+		return x.QuotaPercent
+	}
+	return 0
+}
+
+func (x *Vault) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
+type DelegateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	// the vault's part of each shared limit, from 1 to 100; 0 keeps the current quota, or means 10
+	QuotaPercent uint32 `protobuf:"varint,2,opt,name=quota_percent,json=quotaPercent,proto3" json:"quota_percent,omitempty"`
+	// Entries to add to the vault's allowlist: networks, HOST:PORT, command:NAME or audience:NAME.
+	Allow         []string `protobuf:"bytes,3,rep,name=allow,proto3" json:"allow,omitempty"`
+	Disallow      []string `protobuf:"bytes,4,rep,name=disallow,proto3" json:"disallow,omitempty"` // entries to remove from the allowlist
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DelegateRequest) Reset() {
+	*x = DelegateRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DelegateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DelegateRequest) ProtoMessage() {}
+
+func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DelegateRequest.ProtoReflect.Descriptor instead.
+func (*DelegateRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *DelegateRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DelegateRequest) GetQuotaPercent() uint32 {
+	if x != nil {
+		return x.QuotaPercent
+	}
+	return 0
+}
+
+func (x *DelegateRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
+func (x *DelegateRequest) GetDisallow() []string {
+	if x != nil {
+		return x.Disallow
+	}
+	return nil
+}
+
+type DelegateResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         *Vault                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DelegateResponse) Reset() {
+	*x = DelegateResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DelegateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DelegateResponse) ProtoMessage() {}
+
+func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DelegateResponse.ProtoReflect.Descriptor instead.
+func (*DelegateResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DelegateResponse) GetVault() *Vault {
+	if x != nil {
+		return x.Vault
+	}
+	return nil
+}
+
+func (x *DelegateResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Required. hizo://VAULT/PATH, hizo-lease://VAULT/ROLE or hizo-connect://VAULT/NAME, or
+	// hizo://VAULT for everything in the vault. The prefix hizo:// is optional.
+	Resource      string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
+	With          string `protobuf:"bytes,2,opt,name=with,proto3" json:"with,omitempty"` // Required. The vault that receives access.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareRequest) Reset() {
+	*x = ShareRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareRequest) ProtoMessage() {}
+
+func (x *ShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
+func (*ShareRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ShareRequest) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *ShareRequest) GetWith() string {
+	if x != nil {
+		return x.With
+	}
+	return ""
+}
+
+type Share struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // as in ShareRequest
+	With          string                 `protobuf:"bytes,2,opt,name=with,proto3" json:"with,omitempty"`
+	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,4,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Share) Reset() {
+	*x = Share{}
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Share) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Share) ProtoMessage() {}
+
+func (x *Share) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Share.ProtoReflect.Descriptor instead.
+func (*Share) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Share) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *Share) GetWith() string {
+	if x != nil {
+		return x.With
+	}
+	return ""
+}
+
+func (x *Share) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
+func (x *Share) GetCreatedUnix() int64 {
+	if x != nil {
+		return x.CreatedUnix
+	}
+	return 0
+}
+
+type RemoveShareResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveShareResponse) Reset() {
+	*x = RemoveShareResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveShareResponse) ProtoMessage() {}
+
+func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
+func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+}
+
+type ListSharesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
+	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	Vault         string  `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"` // if empty, all vaults of the caller
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSharesRequest) Reset() {
+	*x = ListSharesRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSharesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSharesRequest) ProtoMessage() {}
+
+func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
+func (*ListSharesRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ListSharesRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
+func (x *ListSharesRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+type ListSharesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shares        []*Share               `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSharesResponse) Reset() {
+	*x = ListSharesResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSharesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSharesResponse) ProtoMessage() {}
+
+func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
+func (*ListSharesResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListSharesResponse) GetShares() []*Share {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *ListSharesResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
 type ListVaultsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
@@ -912,7 +1331,7 @@ type ListVaultsRequest struct {
 
 func (x *ListVaultsRequest) Reset() {
 	*x = ListVaultsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1343,7 @@ func (x *ListVaultsRequest) String() string {
 func (*ListVaultsRequest) ProtoMessage() {}
 
 func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1356,7 @@ func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsRequest.ProtoReflect.Descriptor instead.
 func (*ListVaultsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListVaultsRequest) GetAfter() string {
@@ -957,7 +1376,7 @@ type ListVaultsResponse struct {
 
 func (x *ListVaultsResponse) Reset() {
 	*x = ListVaultsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1388,7 @@ func (x *ListVaultsResponse) String() string {
 func (*ListVaultsResponse) ProtoMessage() {}
 
 func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1401,7 @@ func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsResponse.ProtoReflect.Descriptor instead.
 func (*ListVaultsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListVaultsResponse) GetVaults() []*Vault {
@@ -1027,7 +1446,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1458,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1471,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PutRequest) GetVault() string {
@@ -1138,7 +1557,7 @@ type UpdateRequest struct {
 
 func (x *UpdateRequest) Reset() {
 	*x = UpdateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1569,7 @@ func (x *UpdateRequest) String() string {
 func (*UpdateRequest) ProtoMessage() {}
 
 func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1582,7 @@ func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
 func (*UpdateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UpdateRequest) GetVault() string {
@@ -1249,7 +1668,7 @@ type FieldsRequest struct {
 
 func (x *FieldsRequest) Reset() {
 	*x = FieldsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1680,7 @@ func (x *FieldsRequest) String() string {
 func (*FieldsRequest) ProtoMessage() {}
 
 func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1693,7 @@ func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest.ProtoReflect.Descriptor instead.
 func (*FieldsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FieldsRequest) GetRefs() []*FieldsRequest_Ref {
@@ -1301,7 +1720,7 @@ type FieldsResponse struct {
 
 func (x *FieldsResponse) Reset() {
 	*x = FieldsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1732,7 @@ func (x *FieldsResponse) String() string {
 func (*FieldsResponse) ProtoMessage() {}
 
 func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1745,7 @@ func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse.ProtoReflect.Descriptor instead.
 func (*FieldsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FieldsResponse) GetVersions() []uint32 {
@@ -1353,7 +1772,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1365,7 +1784,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1378,7 +1797,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PutResponse) GetVersion() uint32 {
@@ -1409,7 +1828,7 @@ type RevealRequest struct {
 
 func (x *RevealRequest) Reset() {
 	*x = RevealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1840,7 @@ func (x *RevealRequest) String() string {
 func (*RevealRequest) ProtoMessage() {}
 
 func (x *RevealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1853,7 @@ func (x *RevealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealRequest.ProtoReflect.Descriptor instead.
 func (*RevealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RevealRequest) GetVault() string {
@@ -1495,7 +1914,7 @@ type RevealResponse struct {
 
 func (x *RevealResponse) Reset() {
 	*x = RevealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1926,7 @@ func (x *RevealResponse) String() string {
 func (*RevealResponse) ProtoMessage() {}
 
 func (x *RevealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1939,7 @@ func (x *RevealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealResponse.ProtoReflect.Descriptor instead.
 func (*RevealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RevealResponse) GetVersion() uint32 {
@@ -1597,7 +2016,7 @@ type InjectRequest struct {
 
 func (x *InjectRequest) Reset() {
 	*x = InjectRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1609,7 +2028,7 @@ func (x *InjectRequest) String() string {
 func (*InjectRequest) ProtoMessage() {}
 
 func (x *InjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1622,7 +2041,7 @@ func (x *InjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest.ProtoReflect.Descriptor instead.
 func (*InjectRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *InjectRequest) GetRefs() []*InjectRequest_Ref {
@@ -1706,7 +2125,7 @@ type InjectResponse struct {
 
 func (x *InjectResponse) Reset() {
 	*x = InjectResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +2137,7 @@ func (x *InjectResponse) String() string {
 func (*InjectResponse) ProtoMessage() {}
 
 func (x *InjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +2150,7 @@ func (x *InjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse.ProtoReflect.Descriptor instead.
 func (*InjectResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *InjectResponse) GetValues() []*InjectResponse_Value {
@@ -1833,7 +2252,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +2264,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2277,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StartRequest) GetLogin() isStartRequest_Login {
@@ -1963,7 +2382,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2394,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2407,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StartResponse) GetInject() *InjectResponse {
@@ -2015,7 +2434,7 @@ type ListInjectableRequest struct {
 
 func (x *ListInjectableRequest) Reset() {
 	*x = ListInjectableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2027,7 +2446,7 @@ func (x *ListInjectableRequest) String() string {
 func (*ListInjectableRequest) ProtoMessage() {}
 
 func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2040,7 +2459,7 @@ func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
 func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListInjectableRequest) GetAfter() string {
@@ -2067,7 +2486,7 @@ type ListInjectableResponse struct {
 
 func (x *ListInjectableResponse) Reset() {
 	*x = ListInjectableResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2498,7 @@ func (x *ListInjectableResponse) String() string {
 func (*ListInjectableResponse) ProtoMessage() {}
 
 func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2511,7 @@ func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
@@ -2122,7 +2541,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2553,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2566,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -2195,7 +2614,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2626,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2639,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -2248,7 +2667,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2679,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2692,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -2308,7 +2727,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2739,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2752,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2371,7 +2790,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2802,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2815,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -2437,7 +2856,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2868,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2881,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -2487,7 +2906,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2918,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2931,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
@@ -2527,7 +2946,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2539,7 +2958,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2552,7 +2971,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -2591,7 +3010,7 @@ type PutMetadataRequest struct {
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +3022,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +3035,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -2676,7 +3095,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +3107,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +3120,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 type ChangeVersionsResponse struct {
@@ -2713,7 +3132,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +3144,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +3157,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -2757,7 +3176,7 @@ type GetIdentityRequest struct {
 
 func (x *GetIdentityRequest) Reset() {
 	*x = GetIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2769,7 +3188,7 @@ func (x *GetIdentityRequest) String() string {
 func (*GetIdentityRequest) ProtoMessage() {}
 
 func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2782,7 +3201,7 @@ func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetIdentityRequest) GetPrincipal() string {
@@ -2807,7 +3226,7 @@ type GetIdentityResponse struct {
 
 func (x *GetIdentityResponse) Reset() {
 	*x = GetIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2819,7 +3238,7 @@ func (x *GetIdentityResponse) String() string {
 func (*GetIdentityResponse) ProtoMessage() {}
 
 func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2832,7 +3251,7 @@ func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetIdentityResponse) GetIdentity() *Identity {
@@ -2896,7 +3315,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +3327,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +3340,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -2956,7 +3375,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3387,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3400,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListGrantsRequest) GetPrincipal() string {
@@ -3013,7 +3432,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3444,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3457,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Grant) GetName() string {
@@ -3093,7 +3512,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3524,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3537,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -3145,7 +3564,7 @@ type RevokeGrantRequest struct {
 
 func (x *RevokeGrantRequest) Reset() {
 	*x = RevokeGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +3576,7 @@ func (x *RevokeGrantRequest) String() string {
 func (*RevokeGrantRequest) ProtoMessage() {}
 
 func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +3589,7 @@ func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantRequest.ProtoReflect.Descriptor instead.
 func (*RevokeGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RevokeGrantRequest) GetUser() string {
@@ -3195,7 +3614,7 @@ type RevokeGrantResponse struct {
 
 func (x *RevokeGrantResponse) Reset() {
 	*x = RevokeGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3207,7 +3626,7 @@ func (x *RevokeGrantResponse) String() string {
 func (*RevokeGrantResponse) ProtoMessage() {}
 
 func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3220,7 +3639,7 @@ func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantResponse.ProtoReflect.Descriptor instead.
 func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 type CreateUserRequest struct {
@@ -3234,7 +3653,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3246,7 +3665,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3259,7 +3678,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -3296,7 +3715,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3727,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3740,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3364,14 +3783,15 @@ type Identity struct {
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Disabled      bool                   `protobuf:"varint,2,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
+	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`                             // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
+	VaultRoles    []*RoleBinding         `protobuf:"bytes,5,rep,name=vault_roles,json=vaultRoles,proto3" json:"vault_roles,omitempty"` // roles in single vaults; `roles` are cluster-wide
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3803,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3816,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -3427,17 +3847,25 @@ func (x *Identity) GetRoles() []string {
 	return nil
 }
 
+func (x *Identity) GetVaultRoles() []*RoleBinding {
+	if x != nil {
+		return x.VaultRoles
+	}
+	return nil
+}
+
 type ListIdentitiesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	Vault         string  `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"` // only for workloads; if empty, all vaults of the caller
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3449,7 +3877,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3462,12 +3890,19 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
 	if x != nil && x.After != nil {
 		return *x.After
+	}
+	return ""
+}
+
+func (x *ListIdentitiesRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
 	}
 	return ""
 }
@@ -3482,7 +3917,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3929,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3942,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -3534,7 +3969,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3981,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3994,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -3578,15 +4013,17 @@ func (x *DisableRequest) GetEnable() bool {
 
 type RoleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // Required. One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Required. "alice" or "user/alice".
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`   // Required. One of: SecurityEngineer, Operator, Auditor, PipelineOwner, Writer.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`   // Required. "alice", "user/alice", "group/NAME" or "workload/VAULT/NAME".
+	Vault         string                 `protobuf:"bytes,3,opt,name=vault,proto3" json:"vault,omitempty"` // if empty, the role is cluster-wide
+	Path          string                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`   // limits a Writer to this secret and those below it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +4035,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +4048,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -3628,16 +4065,117 @@ func (x *RoleRequest) GetName() string {
 	return ""
 }
 
-type RoleResponse struct {
+func (x *RoleRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *RoleRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+// RoleBinding is a role that a user, group or workload has.
+type RoleBinding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Roles         []string               `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner, Writer.
+	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,4,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Vault         string                 `protobuf:"bytes,5,opt,name=vault,proto3" json:"vault,omitempty"` // empty for a cluster-wide role
+	Path          string                 `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoleBinding) Reset() {
+	*x = RoleBinding{}
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoleBinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoleBinding) ProtoMessage() {}
+
+func (x *RoleBinding) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoleBinding.ProtoReflect.Descriptor instead.
+func (*RoleBinding) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *RoleBinding) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *RoleBinding) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *RoleBinding) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
+func (x *RoleBinding) GetCreatedUnix() int64 {
+	if x != nil {
+		return x.CreatedUnix
+	}
+	return 0
+}
+
+func (x *RoleBinding) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *RoleBinding) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type RoleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The roles that the principal now has in the vault, or cluster-wide.
+	// One of: SecurityEngineer, Operator, Auditor, PipelineOwner, Writer.
+	Roles         []string `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +4187,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +4200,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -3676,13 +4214,14 @@ type ListRolesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	Vault         string  `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"` // if empty, all vaults of the caller, and the cluster-wide roles
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +4233,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +4246,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -3717,17 +4256,24 @@ func (x *ListRolesRequest) GetAfter() string {
 	return ""
 }
 
+func (x *ListRolesRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
 type ListRolesResponse struct {
-	state         protoimpl.MessageState       `protogen:"open.v1"`
-	Bindings      []*ListRolesResponse_Binding `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	Next          string                       `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bindings      []*RoleBinding         `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3739,7 +4285,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3752,10 +4298,10 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
-func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
+func (x *ListRolesResponse) GetBindings() []*RoleBinding {
 	if x != nil {
 		return x.Bindings
 	}
@@ -3771,14 +4317,14 @@ func (x *ListRolesResponse) GetNext() string {
 
 type CreateWorkloadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required. VAULT/NAME.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +4336,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +4349,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -3824,7 +4370,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4382,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4395,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -3883,7 +4429,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3895,7 +4441,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3908,7 +4454,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -3936,7 +4482,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4494,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4507,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -3995,7 +4541,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4553,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4566,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -4046,7 +4592,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4604,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4617,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -4089,7 +4635,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +4647,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +4660,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 type PutPolicyRequest struct {
@@ -4127,7 +4673,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4685,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4698,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -4182,7 +4728,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4194,7 +4740,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4207,7 +4753,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Policy) GetName() string {
@@ -4255,7 +4801,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4813,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4826,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -4300,7 +4846,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4858,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4871,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -4351,7 +4897,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4909,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4922,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -4395,7 +4941,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4953,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4966,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -4438,7 +4984,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4996,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +5009,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 type ExplainRequest struct {
@@ -4499,7 +5045,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4511,7 +5057,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4524,7 +5070,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -4564,7 +5110,7 @@ type GetPermissionsRequest struct {
 
 func (x *GetPermissionsRequest) Reset() {
 	*x = GetPermissionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4576,7 +5122,7 @@ func (x *GetPermissionsRequest) String() string {
 func (*GetPermissionsRequest) ProtoMessage() {}
 
 func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4589,7 +5135,7 @@ func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *GetPermissionsRequest) GetResources() []string {
@@ -4608,7 +5154,7 @@ type GetPermissionsResponse struct {
 
 func (x *GetPermissionsResponse) Reset() {
 	*x = GetPermissionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4620,7 +5166,7 @@ func (x *GetPermissionsResponse) String() string {
 func (*GetPermissionsResponse) ProtoMessage() {}
 
 func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4633,7 +5179,7 @@ func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
@@ -4657,7 +5203,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4669,7 +5215,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4682,7 +5228,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -4748,7 +5294,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +5306,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +5319,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -4901,7 +5447,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +5459,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +5472,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -4973,7 +5519,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5531,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5544,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -5099,7 +5645,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5111,7 +5657,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5124,7 +5670,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -5181,7 +5727,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5193,7 +5739,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5206,7 +5752,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -5243,7 +5789,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5255,7 +5801,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5268,7 +5814,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -5353,7 +5899,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5911,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5924,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -5434,7 +5980,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5446,7 +5992,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5459,7 +6005,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -5562,7 +6108,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +6120,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +6133,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -5651,7 +6197,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5663,7 +6209,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5676,7 +6222,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -5735,7 +6281,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +6293,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +6306,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -5808,7 +6354,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5820,7 +6366,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5833,7 +6379,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -5859,7 +6405,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +6417,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +6430,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -5903,7 +6449,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5915,7 +6461,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5928,7 +6474,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -5950,7 +6496,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6508,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6521,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -6014,7 +6560,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +6572,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +6585,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 type CheckpointResponse struct {
@@ -6053,7 +6599,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6065,7 +6611,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6078,7 +6624,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -6117,7 +6663,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6129,7 +6675,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6142,7 +6688,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -6202,7 +6748,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6214,7 +6760,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6227,7 +6773,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -6287,7 +6833,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6299,7 +6845,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6312,7 +6858,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 type StatusResponse struct {
@@ -6348,7 +6894,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6906,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6919,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -6538,7 +7084,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6550,7 +7096,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6563,7 +7109,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 type MembersResponse struct {
@@ -6576,7 +7122,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6588,7 +7134,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6601,7 +7147,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -6642,7 +7188,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6654,7 +7200,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6667,7 +7213,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Member) GetId() string {
@@ -6784,7 +7330,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6796,7 +7342,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6809,7 +7355,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -6828,7 +7374,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6840,7 +7386,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6853,7 +7399,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -6874,7 +7420,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6886,7 +7432,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6899,7 +7445,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -6934,7 +7480,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6946,7 +7492,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6959,7 +7505,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -7028,7 +7574,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7040,7 +7586,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7053,7 +7599,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -7073,7 +7619,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7085,7 +7631,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7098,7 +7644,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -7124,7 +7670,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7136,7 +7682,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7149,7 +7695,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -7169,7 +7715,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7181,7 +7727,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7194,7 +7740,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -7219,7 +7765,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7777,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7790,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 type MembershipSettings struct {
@@ -7258,7 +7804,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7270,7 +7816,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7283,7 +7829,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *MembershipSettings) GetStabilizeMs() int64 {
@@ -7317,7 +7863,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7329,7 +7875,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7342,7 +7888,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetMembershipRequest) GetStabilizeMs() int64 {
@@ -7368,7 +7914,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7380,7 +7926,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7393,7 +7939,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -7414,7 +7960,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7426,7 +7972,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7439,7 +7985,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -7476,7 +8022,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7488,7 +8034,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7501,7 +8047,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -7537,7 +8083,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7549,7 +8095,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7562,7 +8108,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -7601,7 +8147,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7613,7 +8159,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7626,7 +8172,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
 }
 
 type SealResponse struct {
@@ -7637,7 +8183,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7649,7 +8195,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7662,7 +8208,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
 }
 
 type JoinTokenRequest struct {
@@ -7677,7 +8223,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7689,7 +8235,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7702,7 +8248,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -7743,7 +8289,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7755,7 +8301,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7768,7 +8314,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -7795,7 +8341,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7807,7 +8353,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7820,7 +8366,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -7847,7 +8393,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7859,7 +8405,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7872,7 +8418,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -7898,7 +8444,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7910,7 +8456,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7923,7 +8469,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -7941,7 +8487,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7953,7 +8499,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7966,7 +8512,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
 }
 
 type FieldsRequest_Ref struct {
@@ -7980,7 +8526,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7992,7 +8538,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8005,7 +8551,7 @@ func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest_Ref.ProtoReflect.Descriptor instead.
 func (*FieldsRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25, 0}
 }
 
 func (x *FieldsRequest_Ref) GetVault() string {
@@ -8042,7 +8588,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8054,7 +8600,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8067,7 +8613,7 @@ func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse_Field.ProtoReflect.Descriptor instead.
 func (*FieldsResponse_Field) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *FieldsResponse_Field) GetName() string {
@@ -8096,7 +8642,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8108,7 +8654,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8121,7 +8667,7 @@ func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Ref.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *InjectRequest_Ref) GetVault() string {
@@ -8162,7 +8708,7 @@ type InjectRequest_EncryptedVariable struct {
 
 func (x *InjectRequest_EncryptedVariable) Reset() {
 	*x = InjectRequest_EncryptedVariable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8174,7 +8720,7 @@ func (x *InjectRequest_EncryptedVariable) String() string {
 func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
 func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8187,7 +8733,7 @@ func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_EncryptedVariable.ProtoReflect.Descriptor instead.
 func (*InjectRequest_EncryptedVariable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 1}
 }
 
 func (x *InjectRequest_EncryptedVariable) GetName() string {
@@ -8218,7 +8764,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[134]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8230,7 +8776,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[134]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8243,7 +8789,7 @@ func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Whole.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 2}
 }
 
 func (x *InjectRequest_Whole) GetVault() string {
@@ -8287,7 +8833,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8299,7 +8845,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8312,7 +8858,7 @@ func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Value.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Value) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *InjectResponse_Value) GetVersion() uint32 {
@@ -8354,7 +8900,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8366,7 +8912,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8379,7 +8925,7 @@ func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Variable.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Variable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 1}
 }
 
 func (x *InjectResponse_Variable) GetName() string {
@@ -8433,7 +8979,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8445,7 +8991,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8458,7 +9004,7 @@ func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Whole.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 2}
 }
 
 func (x *InjectResponse_Whole) GetVersion() uint32 {
@@ -8521,7 +9067,7 @@ type ListInjectableResponse_Secret struct {
 
 func (x *ListInjectableResponse_Secret) Reset() {
 	*x = ListInjectableResponse_Secret{}
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8533,7 +9079,7 @@ func (x *ListInjectableResponse_Secret) String() string {
 func (*ListInjectableResponse_Secret) ProtoMessage() {}
 
 func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8546,7 +9092,7 @@ func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *ListInjectableResponse_Secret) GetVault() string {
@@ -8581,7 +9127,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8593,7 +9139,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8606,7 +9152,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -8643,7 +9189,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8655,7 +9201,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8668,7 +9214,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -8717,7 +9263,7 @@ type GetIdentityResponse_Credential struct {
 
 func (x *GetIdentityResponse_Credential) Reset() {
 	*x = GetIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8729,7 +9275,7 @@ func (x *GetIdentityResponse_Credential) String() string {
 func (*GetIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8742,7 +9288,7 @@ func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48, 0}
 }
 
 func (x *GetIdentityResponse_Credential) GetKind() string {
@@ -8778,7 +9324,7 @@ type GetIdentityResponse_Consumer struct {
 
 func (x *GetIdentityResponse_Consumer) Reset() {
 	*x = GetIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8790,7 +9336,7 @@ func (x *GetIdentityResponse_Consumer) String() string {
 func (*GetIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8803,7 +9349,7 @@ func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48, 1}
 }
 
 func (x *GetIdentityResponse_Consumer) GetId() string {
@@ -8834,74 +9380,6 @@ func (x *GetIdentityResponse_Consumer) GetSeenUnix() int64 {
 	return 0
 }
 
-type ListRolesResponse_Binding struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // One of: SecurityEngineer, Operator, Auditor, PipelineOwner.
-	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
-	CreatedUnix   int64                  `protobuf:"varint,4,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListRolesResponse_Binding) Reset() {
-	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListRolesResponse_Binding) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListRolesResponse_Binding) ProtoMessage() {}
-
-func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
-func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57, 0}
-}
-
-func (x *ListRolesResponse_Binding) GetRole() string {
-	if x != nil {
-		return x.Role
-	}
-	return ""
-}
-
-func (x *ListRolesResponse_Binding) GetPrincipal() string {
-	if x != nil {
-		return x.Principal
-	}
-	return ""
-}
-
-func (x *ListRolesResponse_Binding) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
-}
-
-func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
-	if x != nil {
-		return x.CreatedUnix
-	}
-	return 0
-}
-
 type GetPermissionsResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names of the actions that the caller may perform.
@@ -8920,7 +9398,7 @@ type GetPermissionsResponse_Item struct {
 
 func (x *GetPermissionsResponse_Item) Reset() {
 	*x = GetPermissionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8932,7 +9410,7 @@ func (x *GetPermissionsResponse_Item) String() string {
 func (*GetPermissionsResponse_Item) ProtoMessage() {}
 
 func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8945,7 +9423,7 @@ func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82, 0}
 }
 
 func (x *GetPermissionsResponse_Item) GetActions() []string {
@@ -9016,7 +9494,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fRenewRequest\x12\x1f\n" +
 	"\vttl_seconds\x18\x01 \x01(\x03R\n" +
 	"ttlSeconds\"\x0f\n" +
-	"\rWhoAmIRequest\"\x93\x03\n" +
+	"\rWhoAmIRequest\"\xe2\x03\n" +
 	"\x0eWhoAmIResponse\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x16\n" +
@@ -9030,16 +9508,45 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06claims\x18\t \x03(\v2#.hizo.v1.WhoAmIResponse.ClaimsEntryR\x06claims\x12\x1f\n" +
 	"\vissued_unix\x18\n" +
 	" \x01(\x03R\n" +
-	"issuedUnix\x1a9\n" +
+	"issuedUnix\x125\n" +
+	"\vvault_roles\x18\v \x03(\v2\x14.hizo.v1.RoleBindingR\n" +
+	"vaultRoles\x12\x16\n" +
+	"\x06groups\x18\f \x03(\tR\x06groups\x1a9\n" +
 	"\vClaimsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
 	"\x12CreateVaultRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"e\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xa0\x01\n" +
 	"\x05Vault\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12!\n" +
-	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\"8\n" +
+	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12#\n" +
+	"\rquota_percent\x18\x04 \x01(\rR\fquotaPercent\x12\x14\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allow\"|\n" +
+	"\x0fDelegateRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
+	"\rquota_percent\x18\x02 \x01(\rR\fquotaPercent\x12\x14\n" +
+	"\x05allow\x18\x03 \x03(\tR\x05allow\x12\x1a\n" +
+	"\bdisallow\x18\x04 \x03(\tR\bdisallow\"T\n" +
+	"\x10DelegateResponse\x12$\n" +
+	"\x05vault\x18\x01 \x01(\v2\x0e.hizo.v1.VaultR\x05vault\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\">\n" +
+	"\fShareRequest\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x12\n" +
+	"\x04with\x18\x02 \x01(\tR\x04with\"j\n" +
+	"\x05Share\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x12\n" +
+	"\x04with\x18\x02 \x01(\tR\x04with\x12\x0e\n" +
+	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
+	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\"\x15\n" +
+	"\x13RemoveShareResponse\"N\n" +
+	"\x11ListSharesRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
+	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +
+	"\x06_after\"P\n" +
+	"\x12ListSharesResponse\x12&\n" +
+	"\x06shares\x18\x01 \x03(\v2\x0e.hizo.v1.ShareR\x06shares\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"8\n" +
 	"\x11ListVaultsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
 	"\x06_after\"P\n" +
@@ -9315,14 +9822,17 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x18\n" +
 	"\acurrent\x18\x03 \x01(\fR\acurrent\x12#\n" +
 	"\rpassword_text\x18\x0f \x01(\tR\fpasswordText\x12!\n" +
-	"\fcurrent_text\x18\x10 \x01(\tR\vcurrentText\"}\n" +
+	"\fcurrent_text\x18\x10 \x01(\tR\vcurrentText\"\xb4\x01\n" +
 	"\bIdentity\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x1a\n" +
 	"\bdisabled\x18\x02 \x01(\bR\bdisabled\x12!\n" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12\x14\n" +
-	"\x05roles\x18\x04 \x03(\tR\x05roles\"<\n" +
+	"\x05roles\x18\x04 \x03(\tR\x05roles\x125\n" +
+	"\vvault_roles\x18\x05 \x03(\v2\x14.hizo.v1.RoleBindingR\n" +
+	"vaultRoles\"R\n" +
 	"\x15ListIdentitiesRequest\x12\x19\n" +
-	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
+	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +
 	"\x06_after\"_\n" +
 	"\x16ListIdentitiesResponse\x121\n" +
 	"\n" +
@@ -9331,23 +9841,28 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04next\x18\x02 \x01(\tR\x04next\"<\n" +
 	"\x0eDisableRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06enable\x18\x02 \x01(\bR\x06enable\"5\n" +
+	"\x06enable\x18\x02 \x01(\bR\x06enable\"_\n" +
 	"\vRoleRequest\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"$\n" +
-	"\fRoleResponse\x12\x14\n" +
-	"\x05roles\x18\x01 \x03(\tR\x05roles\"7\n" +
-	"\x10ListRolesRequest\x12\x19\n" +
-	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\xd7\x01\n" +
-	"\x11ListRolesResponse\x12>\n" +
-	"\bbindings\x18\x01 \x03(\v2\".hizo.v1.ListRolesResponse.BindingR\bbindings\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\x1an\n" +
-	"\aBinding\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05vault\x18\x03 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\"\x9c\x01\n" +
+	"\vRoleBinding\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\"+\n" +
+	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\x12\x14\n" +
+	"\x05vault\x18\x05 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\"$\n" +
+	"\fRoleResponse\x12\x14\n" +
+	"\x05roles\x18\x01 \x03(\tR\x05roles\"M\n" +
+	"\x10ListRolesRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
+	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +
+	"\x06_after\"Y\n" +
+	"\x11ListRolesResponse\x120\n" +
+	"\bbindings\x18\x01 \x03(\v2\x14.hizo.v1.RoleBindingR\bbindings\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"+\n" +
 	"\x15CreateWorkloadRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"h\n" +
 	"\x15CreateSecretIDRequest\x12\x1a\n" +
@@ -9702,11 +10217,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Enroll\x12\x16.hizo.v1.EnrollRequest\x1a\x16.hizo.v1.LoginResponse\x129\n" +
 	"\x06Logout\x12\x16.hizo.v1.LogoutRequest\x1a\x17.hizo.v1.LogoutResponse\x126\n" +
 	"\x05Renew\x12\x15.hizo.v1.RenewRequest\x1a\x16.hizo.v1.LoginResponse\x12>\n" +
-	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\x96\x01\n" +
+	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\x9a\x03\n" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
-	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xbd\a\n" +
+	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x01\x12?\n" +
+	"\bDelegate\x12\x18.hizo.v1.DelegateRequest\x1a\x19.hizo.v1.DelegateResponse\x121\n" +
+	"\bAddShare\x12\x15.hizo.v1.ShareRequest\x1a\x0e.hizo.v1.Share\x12B\n" +
+	"\vRemoveShare\x12\x15.hizo.v1.ShareRequest\x1a\x1c.hizo.v1.RemoveShareResponse\x12J\n" +
+	"\n" +
+	"ListShares\x12\x1a.hizo.v1.ListSharesRequest\x1a\x1b.hizo.v1.ListSharesResponse\"\x03\x90\x02\x012\xbd\a\n" +
 	"\rSecretService\x120\n" +
 	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x126\n" +
 	"\x06Update\x12\x16.hizo.v1.UpdateRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
@@ -9791,7 +10311,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 149)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 156)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -9807,349 +10327,368 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*WhoAmIResponse)(nil),                  // 11: hizo.v1.WhoAmIResponse
 	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
 	(*Vault)(nil),                           // 13: hizo.v1.Vault
-	(*ListVaultsRequest)(nil),               // 14: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),              // 15: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                      // 16: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),                   // 17: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),                   // 18: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),                  // 19: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),                     // 20: hizo.v1.PutResponse
-	(*RevealRequest)(nil),                   // 21: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),                  // 22: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),                   // 23: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),                  // 24: hizo.v1.InjectResponse
-	(*StartRequest)(nil),                    // 25: hizo.v1.StartRequest
-	(*StartResponse)(nil),                   // 26: hizo.v1.StartResponse
-	(*ListInjectableRequest)(nil),           // 27: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),          // 28: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),              // 29: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 30: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 31: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 32: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 33: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 34: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 35: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 36: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 37: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 38: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 39: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),              // 40: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),             // 41: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),             // 42: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 43: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 44: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 45: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),              // 46: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),             // 47: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),               // 48: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 49: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 50: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 51: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 52: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 53: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 54: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),                    // 55: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 56: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 57: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 58: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 59: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 60: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 61: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 62: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 63: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 64: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 65: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 66: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 67: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 68: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 69: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 70: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 71: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 72: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),           // 73: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),          // 74: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                 // 75: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 76: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 77: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 78: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 79: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 80: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 81: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 82: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 83: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 84: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 85: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 86: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 87: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 88: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 89: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 90: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 91: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 92: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 93: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 94: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 95: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 96: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 97: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 98: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 99: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 100: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 101: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 102: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 103: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 104: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 105: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 106: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 107: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 108: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 109: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 110: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 111: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 112: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 113: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 114: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 115: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 116: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 117: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 118: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 119: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 120: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 121: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 122: hizo.v1.RemoveResponse
-	nil,                                     // 123: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 124: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 125: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 126: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 127: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 128: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 129: hizo.v1.FieldsResponse.Field
-	nil,                                     // 130: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 131: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 132: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_EncryptedVariable)(nil), // 133: hizo.v1.InjectRequest.EncryptedVariable
-	(*InjectRequest_Whole)(nil),             // 134: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 135: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 136: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 137: hizo.v1.InjectResponse.Whole
-	nil,                                     // 138: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),   // 139: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),        // 140: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 141: hizo.v1.VersionsResponse.Item
-	nil,                                     // 142: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 143: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil),  // 144: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),    // 145: hizo.v1.GetIdentityResponse.Consumer
-	(*ListRolesResponse_Binding)(nil),       // 146: hizo.v1.ListRolesResponse.Binding
-	(*GetPermissionsResponse_Item)(nil),     // 147: hizo.v1.GetPermissionsResponse.Item
-	nil,                                     // 148: hizo.v1.AuditRecord.ClaimsEntry
-	(*GetOverviewResponse_Item)(nil),        // 149: hizo.v1.GetOverviewResponse.Item
-	(*WhoCanRequest)(nil),                   // 150: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 151: hizo.v1.WhoCanResponse
+	(*DelegateRequest)(nil),                 // 14: hizo.v1.DelegateRequest
+	(*DelegateResponse)(nil),                // 15: hizo.v1.DelegateResponse
+	(*ShareRequest)(nil),                    // 16: hizo.v1.ShareRequest
+	(*Share)(nil),                           // 17: hizo.v1.Share
+	(*RemoveShareResponse)(nil),             // 18: hizo.v1.RemoveShareResponse
+	(*ListSharesRequest)(nil),               // 19: hizo.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),              // 20: hizo.v1.ListSharesResponse
+	(*ListVaultsRequest)(nil),               // 21: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 22: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 23: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 24: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 25: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 26: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 27: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 28: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 29: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 30: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 31: hizo.v1.InjectResponse
+	(*StartRequest)(nil),                    // 32: hizo.v1.StartRequest
+	(*StartResponse)(nil),                   // 33: hizo.v1.StartResponse
+	(*ListInjectableRequest)(nil),           // 34: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 35: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 36: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 37: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 38: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 39: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 40: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 41: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 42: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 43: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 44: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 45: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 46: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 47: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 48: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 49: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 50: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 51: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 52: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 53: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 54: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 55: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 56: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 57: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 58: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 59: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 60: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 61: hizo.v1.RoleRequest
+	(*RoleBinding)(nil),                     // 62: hizo.v1.RoleBinding
+	(*RoleResponse)(nil),                    // 63: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 64: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 65: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 66: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 67: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 68: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 69: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 70: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 71: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 72: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 73: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 74: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 75: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 76: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 77: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 78: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 79: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 80: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 81: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 82: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 83: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 84: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 85: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 86: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 87: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 88: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 89: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 90: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 91: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 92: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 93: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 94: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 95: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 96: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 97: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 98: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 99: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 100: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 101: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 102: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 103: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 104: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 105: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 106: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 107: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 108: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 109: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 110: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 111: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 112: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 113: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 114: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 115: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 116: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 117: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 118: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 119: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 120: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 121: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 122: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 123: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 124: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 125: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 126: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 127: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 128: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 129: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 130: hizo.v1.RemoveResponse
+	nil,                                     // 131: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 132: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 133: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 134: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 135: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 136: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 137: hizo.v1.FieldsResponse.Field
+	nil,                                     // 138: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 139: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 140: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 141: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 142: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 143: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 144: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 145: hizo.v1.InjectResponse.Whole
+	nil,                                     // 146: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 147: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 148: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 149: hizo.v1.VersionsResponse.Item
+	nil,                                     // 150: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 151: hizo.v1.PutMetadataRequest.CustomEntry
+	(*GetIdentityResponse_Credential)(nil),  // 152: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 153: hizo.v1.GetIdentityResponse.Consumer
+	(*GetPermissionsResponse_Item)(nil),     // 154: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 155: hizo.v1.AuditRecord.ClaimsEntry
+	(*GetOverviewResponse_Item)(nil),        // 156: hizo.v1.GetOverviewResponse.Item
+	(*WhoCanRequest)(nil),                   // 157: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 158: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	123, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
-	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	124, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	125, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	126, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	127, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	128, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	129, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	130, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	131, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	36,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	132, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	133, // 12: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
-	134, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	135, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	136, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	137, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	3,   // 17: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
-	1,   // 18: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
-	2,   // 19: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
-	4,   // 20: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
-	23,  // 21: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
-	24,  // 22: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
-	6,   // 23: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
-	139, // 24: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
-	140, // 25: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	141, // 26: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	36,  // 27: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	142, // 28: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	143, // 29: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	50,  // 30: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
-	144, // 31: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
-	145, // 32: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
-	44,  // 33: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	50,  // 34: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	146, // 35: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	66,  // 36: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	147, // 37: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
-	148, // 38: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	76,  // 39: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	80,  // 40: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	83,  // 41: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	80,  // 42: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	86,  // 43: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	80,  // 44: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	83,  // 45: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	76,  // 46: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	149, // 47: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
-	99,  // 48: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	138, // 49: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	32,  // 50: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	36,  // 51: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 52: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 53: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 54: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 55: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 56: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 57: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
-	7,   // 58: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 59: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 60: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 61: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 62: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 63: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 64: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 65: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 66: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 67: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 68: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
-	27,  // 69: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	29,  // 70: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	31,  // 71: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	33,  // 72: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	33,  // 73: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	33,  // 74: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	34,  // 75: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	37,  // 76: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	48,  // 77: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	51,  // 78: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	53,  // 79: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	49,  // 80: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	54,  // 81: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	54,  // 82: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	56,  // 83: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	58,  // 84: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	51,  // 85: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	53,  // 86: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	59,  // 87: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	61,  // 88: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	63,  // 89: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	43,  // 90: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	46,  // 91: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	40,  // 92: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	42,  // 93: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	65,  // 94: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	67,  // 95: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	69,  // 96: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	70,  // 97: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	72,  // 98: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	150, // 99: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	73,  // 100: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	77,  // 101: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	78,  // 102: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	81,  // 103: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	84,  // 104: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	87,  // 105: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	89,  // 106: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	91,  // 107: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	93,  // 108: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	95,  // 109: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	97,  // 110: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	111, // 111: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	113, // 112: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	115, // 113: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	117, // 114: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	102, // 115: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	119, // 116: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	120, // 117: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	121, // 118: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	100, // 119: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	101, // 120: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	104, // 121: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	106, // 122: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	108, // 123: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	110, // 124: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 125: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 126: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 127: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 128: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 129: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 130: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 131: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 132: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 133: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 134: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 135: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 136: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 137: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 138: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 139: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 140: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 141: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
-	28,  // 142: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	30,  // 143: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	32,  // 144: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	39,  // 145: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	39,  // 146: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	39,  // 147: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 148: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	38,  // 149: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	50,  // 150: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	52,  // 151: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	50,  // 152: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	50,  // 153: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	55,  // 154: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	55,  // 155: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	57,  // 156: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	50,  // 157: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	52,  // 158: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	50,  // 159: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	60,  // 160: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	62,  // 161: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	64,  // 162: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	45,  // 163: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	47,  // 164: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	41,  // 165: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	50,  // 166: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	66,  // 167: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	68,  // 168: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	66,  // 169: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	71,  // 170: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	75,  // 171: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	151, // 172: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	74,  // 173: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	76,  // 174: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	79,  // 175: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	82,  // 176: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	85,  // 177: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	88,  // 178: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	90,  // 179: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	92,  // 180: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	94,  // 181: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	96,  // 182: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	98,  // 183: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	112, // 184: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	114, // 185: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	116, // 186: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	118, // 187: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	103, // 188: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	99,  // 189: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	99,  // 190: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	122, // 191: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	99,  // 192: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	99,  // 193: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	105, // 194: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	107, // 195: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	109, // 196: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	109, // 197: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	125, // [125:198] is the sub-list for method output_type
-	52,  // [52:125] is the sub-list for method input_type
-	52,  // [52:52] is the sub-list for extension type_name
-	52,  // [52:52] is the sub-list for extension extendee
-	0,   // [0:52] is the sub-list for field type_name
+	131, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	62,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
+	13,  // 2: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
+	17,  // 3: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
+	13,  // 4: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
+	132, // 5: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	133, // 6: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	134, // 7: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	135, // 8: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	136, // 9: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	137, // 10: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	138, // 11: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	139, // 12: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	43,  // 13: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	140, // 14: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	141, // 15: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
+	142, // 16: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	143, // 17: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	144, // 18: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	145, // 19: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	3,   // 20: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
+	1,   // 21: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
+	2,   // 22: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
+	4,   // 23: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
+	30,  // 24: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
+	31,  // 25: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
+	6,   // 26: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
+	147, // 27: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	148, // 28: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	149, // 29: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	43,  // 30: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	150, // 31: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	151, // 32: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	57,  // 33: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
+	152, // 34: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
+	153, // 35: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
+	51,  // 36: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	62,  // 37: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
+	57,  // 38: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	62,  // 39: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
+	74,  // 40: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	154, // 41: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
+	155, // 42: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	84,  // 43: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	88,  // 44: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	91,  // 45: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	88,  // 46: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	94,  // 47: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	88,  // 48: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	91,  // 49: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	84,  // 50: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	156, // 51: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
+	107, // 52: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	146, // 53: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	39,  // 54: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	43,  // 55: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 56: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 57: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 58: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 59: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 60: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 61: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
+	7,   // 62: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 63: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 64: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 65: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	21,  // 66: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	14,  // 67: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
+	16,  // 68: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
+	16,  // 69: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
+	19,  // 70: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
+	23,  // 71: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	24,  // 72: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	25,  // 73: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	28,  // 74: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	30,  // 75: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	32,  // 76: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	34,  // 77: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	36,  // 78: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	38,  // 79: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	40,  // 80: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	40,  // 81: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	40,  // 82: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	41,  // 83: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	44,  // 84: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	55,  // 85: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	58,  // 86: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	60,  // 87: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	56,  // 88: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	61,  // 89: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	61,  // 90: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	64,  // 91: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	66,  // 92: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	58,  // 93: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	60,  // 94: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	67,  // 95: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	69,  // 96: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	71,  // 97: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	50,  // 98: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	53,  // 99: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	47,  // 100: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	49,  // 101: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	73,  // 102: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	75,  // 103: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	77,  // 104: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	78,  // 105: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	80,  // 106: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	157, // 107: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	81,  // 108: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	85,  // 109: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	86,  // 110: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	89,  // 111: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	92,  // 112: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	95,  // 113: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	97,  // 114: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	99,  // 115: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	101, // 116: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	103, // 117: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	105, // 118: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	119, // 119: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	121, // 120: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	123, // 121: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	125, // 122: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	110, // 123: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	127, // 124: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	128, // 125: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	129, // 126: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	108, // 127: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	109, // 128: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	112, // 129: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	114, // 130: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	116, // 131: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	118, // 132: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 133: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 134: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 135: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 136: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 137: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 138: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 139: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 140: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 141: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 142: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	22,  // 143: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	15,  // 144: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
+	17,  // 145: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
+	18,  // 146: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
+	20,  // 147: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
+	27,  // 148: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	27,  // 149: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	26,  // 150: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	29,  // 151: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	31,  // 152: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	33,  // 153: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	35,  // 154: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	37,  // 155: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	39,  // 156: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	46,  // 157: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	46,  // 158: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	46,  // 159: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	42,  // 160: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	45,  // 161: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	57,  // 162: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	59,  // 163: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	57,  // 164: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	57,  // 165: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	63,  // 166: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	63,  // 167: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	65,  // 168: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	57,  // 169: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	59,  // 170: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	57,  // 171: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	68,  // 172: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	70,  // 173: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	72,  // 174: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	52,  // 175: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	54,  // 176: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	48,  // 177: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	57,  // 178: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	74,  // 179: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	76,  // 180: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	74,  // 181: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	79,  // 182: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	83,  // 183: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	158, // 184: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	82,  // 185: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	84,  // 186: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	87,  // 187: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	90,  // 188: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	93,  // 189: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	96,  // 190: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	98,  // 191: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	100, // 192: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	102, // 193: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	104, // 194: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	106, // 195: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	120, // 196: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	122, // 197: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	124, // 198: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	126, // 199: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	111, // 200: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	107, // 201: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	107, // 202: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	130, // 203: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	107, // 204: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	107, // 205: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	113, // 206: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	115, // 207: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	117, // 208: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	117, // 209: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	133, // [133:210] is the sub-list for method output_type
+	56,  // [56:133] is the sub-list for method input_type
+	56,  // [56:56] is the sub-list for extension type_name
+	56,  // [56:56] is the sub-list for extension extendee
+	0,   // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -10159,32 +10698,33 @@ func file_hizov1_hizo_proto_init() {
 	}
 	file_hizov1_access_proto_init()
 	file_hizov1_overview_proto_init()
-	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[25].OneofWrappers = []any{
+	file_hizov1_hizo_proto_msgTypes[19].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[21].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[23].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[24].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[32].OneofWrappers = []any{
 		(*StartRequest_Jwt)(nil),
 		(*StartRequest_SecretId)(nil),
 		(*StartRequest_Certificate)(nil),
 		(*StartRequest_Spiffe)(nil),
 	}
-	file_hizov1_hizo_proto_msgTypes[43].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[51].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[56].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[67].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[79].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[82].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[85].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[98].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[110].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[58].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[64].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[87].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[90].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[93].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[104].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[106].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[118].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   149,
+			NumMessages:   156,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

@@ -470,6 +470,10 @@ var AuthService_ServiceDesc = grpc.ServiceDesc{
 const (
 	VaultService_CreateVault_FullMethodName = "/hizo.v1.VaultService/CreateVault"
 	VaultService_ListVaults_FullMethodName  = "/hizo.v1.VaultService/ListVaults"
+	VaultService_Delegate_FullMethodName    = "/hizo.v1.VaultService/Delegate"
+	VaultService_AddShare_FullMethodName    = "/hizo.v1.VaultService/AddShare"
+	VaultService_RemoveShare_FullMethodName = "/hizo.v1.VaultService/RemoveShare"
+	VaultService_ListShares_FullMethodName  = "/hizo.v1.VaultService/ListShares"
 )
 
 // VaultServiceClient is the client API for VaultService service.
@@ -478,8 +482,16 @@ const (
 type VaultServiceClient interface {
 	// CreateVault creates a vault.
 	CreateVault(ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption) (*Vault, error)
-	// ListVaults lists the vaults.
+	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error)
+	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
+	Delegate(ctx context.Context, in *DelegateRequest, opts ...grpc.CallOption) (*DelegateResponse, error)
+	// AddShare lets the jobs of another vault use a secret, lease role or upstream, or a whole vault.
+	AddShare(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*Share, error)
+	// RemoveShare revokes a share.
+	RemoveShare(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*RemoveShareResponse, error)
+	// ListShares lists the shares that vaults give and receive.
+	ListShares(ctx context.Context, in *ListSharesRequest, opts ...grpc.CallOption) (*ListSharesResponse, error)
 }
 
 type vaultServiceClient struct {
@@ -510,14 +522,62 @@ func (c *vaultServiceClient) ListVaults(ctx context.Context, in *ListVaultsReque
 	return out, nil
 }
 
+func (c *vaultServiceClient) Delegate(ctx context.Context, in *DelegateRequest, opts ...grpc.CallOption) (*DelegateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DelegateResponse)
+	err := c.cc.Invoke(ctx, VaultService_Delegate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *vaultServiceClient) AddShare(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*Share, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Share)
+	err := c.cc.Invoke(ctx, VaultService_AddShare_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *vaultServiceClient) RemoveShare(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*RemoveShareResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveShareResponse)
+	err := c.cc.Invoke(ctx, VaultService_RemoveShare_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *vaultServiceClient) ListShares(ctx context.Context, in *ListSharesRequest, opts ...grpc.CallOption) (*ListSharesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListSharesResponse)
+	err := c.cc.Invoke(ctx, VaultService_ListShares_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // VaultServiceServer is the server API for VaultService service.
 // All implementations must embed UnimplementedVaultServiceServer
 // for forward compatibility.
 type VaultServiceServer interface {
 	// CreateVault creates a vault.
 	CreateVault(context.Context, *CreateVaultRequest) (*Vault, error)
-	// ListVaults lists the vaults.
+	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error)
+	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
+	Delegate(context.Context, *DelegateRequest) (*DelegateResponse, error)
+	// AddShare lets the jobs of another vault use a secret, lease role or upstream, or a whole vault.
+	AddShare(context.Context, *ShareRequest) (*Share, error)
+	// RemoveShare revokes a share.
+	RemoveShare(context.Context, *ShareRequest) (*RemoveShareResponse, error)
+	// ListShares lists the shares that vaults give and receive.
+	ListShares(context.Context, *ListSharesRequest) (*ListSharesResponse, error)
 	mustEmbedUnimplementedVaultServiceServer()
 }
 
@@ -533,6 +593,18 @@ func (UnimplementedVaultServiceServer) CreateVault(context.Context, *CreateVault
 }
 func (UnimplementedVaultServiceServer) ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListVaults not implemented")
+}
+func (UnimplementedVaultServiceServer) Delegate(context.Context, *DelegateRequest) (*DelegateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Delegate not implemented")
+}
+func (UnimplementedVaultServiceServer) AddShare(context.Context, *ShareRequest) (*Share, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddShare not implemented")
+}
+func (UnimplementedVaultServiceServer) RemoveShare(context.Context, *ShareRequest) (*RemoveShareResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveShare not implemented")
+}
+func (UnimplementedVaultServiceServer) ListShares(context.Context, *ListSharesRequest) (*ListSharesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListShares not implemented")
 }
 func (UnimplementedVaultServiceServer) mustEmbedUnimplementedVaultServiceServer() {}
 func (UnimplementedVaultServiceServer) testEmbeddedByValue()                      {}
@@ -591,6 +663,78 @@ func _VaultService_ListVaults_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _VaultService_Delegate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DelegateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).Delegate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_Delegate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).Delegate(ctx, req.(*DelegateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VaultService_AddShare_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShareRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).AddShare(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_AddShare_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).AddShare(ctx, req.(*ShareRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VaultService_RemoveShare_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShareRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).RemoveShare(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_RemoveShare_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).RemoveShare(ctx, req.(*ShareRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VaultService_ListShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSharesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).ListShares(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_ListShares_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).ListShares(ctx, req.(*ListSharesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // VaultService_ServiceDesc is the grpc.ServiceDesc for VaultService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -605,6 +749,22 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListVaults",
 			Handler:    _VaultService_ListVaults_Handler,
+		},
+		{
+			MethodName: "Delegate",
+			Handler:    _VaultService_Delegate_Handler,
+		},
+		{
+			MethodName: "AddShare",
+			Handler:    _VaultService_AddShare_Handler,
+		},
+		{
+			MethodName: "RemoveShare",
+			Handler:    _VaultService_RemoveShare_Handler,
+		},
+		{
+			MethodName: "ListShares",
+			Handler:    _VaultService_ListShares_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
@@ -1291,9 +1451,9 @@ type IdentityServiceClient interface {
 	DisableUser(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error)
 	// SetPassword sets a user's password.
 	SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*Identity, error)
-	// GrantRole grants a role to a user.
+	// GrantRole grants a role, cluster-wide or in one vault.
 	GrantRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error)
-	// RevokeRole revokes a role from a user.
+	// RevokeRole revokes a role.
 	RevokeRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error)
 	// ListRoles lists who has which role.
 	ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error)
@@ -1513,9 +1673,9 @@ type IdentityServiceServer interface {
 	DisableUser(context.Context, *DisableRequest) (*Identity, error)
 	// SetPassword sets a user's password.
 	SetPassword(context.Context, *SetPasswordRequest) (*Identity, error)
-	// GrantRole grants a role to a user.
+	// GrantRole grants a role, cluster-wide or in one vault.
 	GrantRole(context.Context, *RoleRequest) (*RoleResponse, error)
-	// RevokeRole revokes a role from a user.
+	// RevokeRole revokes a role.
 	RevokeRole(context.Context, *RoleRequest) (*RoleResponse, error)
 	// ListRoles lists who has which role.
 	ListRoles(context.Context, *ListRolesRequest) (*ListRolesResponse, error)

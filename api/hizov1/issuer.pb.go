@@ -510,9 +510,9 @@ func (x *Claim) GetValue() string {
 
 type Binding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                           // Required.
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                           // Required. VAULT/NAME.
 	Issuer        string                 `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`                                       // Required.
-	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`                                   // Required.
+	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`                                   // Required. A workload of the same vault, as NAME or VAULT/NAME.
 	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // claims that the machine must have, with exactly these values
 	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // optional Cedar expression that the claims must also satisfy
 	Carry         []string               `protobuf:"bytes,6,rep,name=carry,proto3" json:"carry,omitempty"`                                         // additional claims to expose to policies in context.claims
@@ -664,6 +664,7 @@ type ListBindingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
 	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	Vault         string  `protobuf:"bytes,2,opt,name=vault,proto3" json:"vault,omitempty"` // if empty, all vaults of the caller
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,6 +702,13 @@ func (*ListBindingsRequest) Descriptor() ([]byte, []int) {
 func (x *ListBindingsRequest) GetAfter() string {
 	if x != nil && x.After != nil {
 		return *x.After
+	}
+	return ""
+}
+
+func (x *ListBindingsRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
 	}
 	return ""
 }
@@ -1106,9 +1114,10 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\x02by\x18\b \x01(\tR\x02by\x12!\n" +
 	"\fcreated_unix\x18\t \x01(\x03R\vcreatedUnix\"?\n" +
 	"\x11PutBindingRequest\x12*\n" +
-	"\abinding\x18\x01 \x01(\v2\x10.hizo.v1.BindingR\abinding\":\n" +
+	"\abinding\x18\x01 \x01(\v2\x10.hizo.v1.BindingR\abinding\"P\n" +
 	"\x13ListBindingsRequest\x12\x19\n" +
-	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
+	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +
 	"\x06_after\"X\n" +
 	"\x14ListBindingsResponse\x12,\n" +
 	"\bbindings\x18\x01 \x03(\v2\x10.hizo.v1.BindingR\bbindings\x12\x12\n" +

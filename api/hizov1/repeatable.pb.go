@@ -11,6 +11,7 @@ var repeatable = map[string]bool{
 	AuthService_LoginSPIFFE_FullMethodName:           true,
 	AuthService_WhoAmI_FullMethodName:                true,
 	VaultService_ListVaults_FullMethodName:           true,
+	VaultService_ListShares_FullMethodName:           true,
 	SecretService_Fields_FullMethodName:              true,
 	SecretService_Reveal_FullMethodName:              true,
 	SecretService_Inject_FullMethodName:              true,

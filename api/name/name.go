@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -20,7 +21,8 @@ import (
 const (
 	MaxVault    = 64
 	MaxUser     = 64
-	MaxWorkload = 64
+	MaxWorkload = 64 // without the vault
+	MaxGroup    = 256
 	MaxNode     = 64
 	MaxPolicy   = 64
 	MaxLease    = 64
@@ -66,8 +68,8 @@ func Vault(s string) (string, error) { return label("vault name", s, MaxVault, "
 // that an email address can be a user name.
 func User(s string) (string, error) { return label("user name", s, MaxUser, "@") }
 
-// Workload checks the name of a workload identity.
-func Workload(s string) (string, error) { return label("workload name", s, MaxWorkload, "") }
+// Workload checks the name of a workload identity, VAULT/NAME.
+func Workload(s string) (string, error) { return inVault("workload", s, MaxWorkload) }
 
 // Node checks the name of a node, which is also its id in Raft.
 func Node(s string) (string, error) { return label("node name", s, MaxNode, "") }
@@ -144,8 +146,40 @@ func isAlnum(c byte) bool {
 // Issuer checks the name of an issuer of workload identities.
 func Issuer(s string) (string, error) { return label("issuer name", s, MaxPolicy, "") }
 
-// Binding checks the name of a binding, which maps the claims of a JWT to a workload.
-func Binding(s string) (string, error) { return label("binding name", s, MaxPolicy, "") }
+// Binding checks the name of a binding, VAULT/NAME. A binding maps the claims of a JWT to a
+// workload of its vault.
+func Binding(s string) (string, error) { return inVault("binding", s, MaxPolicy) }
+
+// inVault validates the name VAULT/NAME of an object that belongs to a vault.
+func inVault(what, s string, most int) (string, error) {
+	vault, rest, ok := strings.Cut(s, "/")
+	if !ok {
+		return "", &Error{What: what, Input: s, Reason: "must be VAULT/NAME"}
+	}
+	if _, err := Vault(vault); err != nil {
+		return "", err
+	}
+	if _, err := label(what+" name", rest, most, ""); err != nil {
+		return "", err
+	}
+	return s, nil
+}
+
+// VaultOf returns the vault of a name of the form VAULT/NAME.
+func VaultOf(s string) string {
+	vault, _, _ := strings.Cut(s, "/")
+	return vault
+}
+
+// Group checks the name of a group of the single sign-on provider. The provider chooses these
+// names, so they may contain any printable characters, but must not begin or end with a space.
+func Group(s string) (string, error) {
+	if s == "" || len(s) > MaxGroup || s != strings.TrimSpace(s) || !utf8.ValidString(s) ||
+		strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return "", &Error{What: "group", Input: s, Reason: fmt.Sprintf("must be 1 to %d bytes of printable text", MaxGroup)}
+	}
+	return s, nil
+}
 
 // Sink checks the name of an audit sink.
 func Sink(s string) (string, error) { return label("sink name", s, MaxPolicy, "") }

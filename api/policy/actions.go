@@ -33,8 +33,12 @@ const (
 
 // Actions on vaults.
 const (
-	VaultCreate Action = "vault.create" // resource: the Vault to be created
-	VaultList   Action = "vault.list"   // resource: the System
+	VaultCreate   Action = "vault.create"   // resource: the Vault to be created
+	VaultList     Action = "vault.list"     // resource: AnyVault
+	VaultDelegate Action = "vault.delegate" // resource: the Vault
+	ShareAdd      Action = "share.add"      // resource: the Vault that gives access
+	ShareRemove   Action = "share.remove"
+	ShareList     Action = "share.list"
 )
 
 // Actions on identities. Their resource is the System, or the affected User, Workload or Role.
@@ -107,8 +111,8 @@ const (
 	ClusterConfigure  Action = "cluster.configure" // change the membership settings
 )
 
-// Actions on pipelines. Their resource is the Pipeline. For PipelineList, however, it is the
-// System.
+// Actions on pipelines. Their resource is the Pipeline. For PipelineList, however, it is a Vault
+// or AnyVault.
 const (
 	PipelineCreate Action = "pipeline.create"
 	PipelineList   Action = "pipeline.list"
@@ -141,14 +145,6 @@ const (
 	LeaseFailedClear Action = "lease.failed.clear"
 )
 
-// leaseActions returns the lease actions to which only the built-in policies apply.
-func leaseActions() []Action {
-	return []Action{
-		LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke, LeaseFailedList, LeaseFailedRetry,
-		LeaseFailedClear,
-	}
-}
-
 // Actions on rotations. Their resource is the Secret. For RotationList, however, it is the System
 // or a Vault.
 const (
@@ -161,10 +157,6 @@ const (
 	RotationDelete Action = "rotation.delete"
 )
 
-func rotationActions() []Action {
-	return []Action{RotationSet, RotationUse, RotationList, RotationShow, RotationRun, RotationPause, RotationDelete}
-}
-
 // Actions on the cluster's own keys. Their resource is the System. For VaultRotateKey, however, it
 // is the Vault.
 const (
@@ -175,11 +167,6 @@ const (
 	KeysConfirm    Action = "keys.confirm" // fetch and confirm the key holders' new Shamir share files
 	KeysHolders    Action = "keys.holders" // change the key holders or the Shamir threshold
 )
-
-// keyActions returns the actions on the cluster's own keys.
-func keyActions() []Action {
-	return []Action{VaultRotateKey, KeysRotate, KeysSchedule, KeysList, KeysConfirm, KeysHolders}
-}
 
 // Actions on backups. Their resource is the System. There are no actions for verifying or restoring
 // a backup. Both are authorized by possession of the Shamir shares that decrypt it.
@@ -208,28 +195,41 @@ const (
 	SinkResend   Action = "sink.resend"
 )
 
-// Actions returns every action, in the order of this file.
-func Actions() []Action {
-	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(),
-		[]Action{
-			Status, Search, VaultCreate, VaultList,
-			UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
-			WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
-			TokenRevoke, TokenRenew, WhoAmI,
-			LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
-			PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
-			AuditRead, AuditExport, AuditProve, AuditVerify,
-			ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,
-			ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
-			ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
-			UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete,
-			BackupCreate, BackupList, IDTokenPublish,
-			SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
-			PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
-			PipelineKey, PipelineRotateKey, PipelineRevokeEncrypted, PipelineReencrypt,
-			AuditReleases,
-		})
+// Actions returns every action.
+func Actions() []Action { return slices.Concat(vaultActions, clusterActions) }
+
+// vaultActions are the actions for which the roles in the resource's vault count, in addition to
+// the cluster-wide roles. A user is in no vault, so only the latter count for actions on a user.
+var vaultActions = append(secretActions(),
+	VaultList, ShareAdd, ShareRemove, ShareList, RoleGrant, RoleRevoke, RoleList,
+	WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue, TokenRevoke, UserDisable,
+	IssuerList, IssuerGet, BindingPut, BindingList, BindingGet, BindingDelete, BindingTest,
+	PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete, PipelineKey,
+	PipelineRotateKey, PipelineRevokeEncrypted, PipelineReencrypt,
+	RotationSet, RotationUse, RotationList, RotationShow, RotationRun, RotationPause, RotationDelete,
+	LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke,
+	UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete, PolicyExplain, AuditReleases,
+)
+
+// clusterActions are the actions for which only cluster-wide roles count, whatever the resource.
+var clusterActions = []Action{
+	Status, Search, WhoAmI, TokenRenew, VaultCreate, VaultDelegate, VaultRotateKey,
+	UserCreate, UserList, PasswordSet, LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
+	PolicyPut, PolicyList, PolicyGet, PolicyDelete, IssuerPut, IssuerDelete, IDTokenPublish,
+	LeaseFailedList, LeaseFailedRetry, LeaseFailedClear,
+	KeysRotate, KeysSchedule, KeysList, KeysConfirm, KeysHolders, BackupCreate, BackupList,
+	AuditRead, AuditExport, AuditProve, AuditVerify,
+	SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
+	ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove, ClusterRemove,
+	ClusterQuarantine, ClusterLift, ClusterSeal, ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime,
+	ClusterConfigure,
 }
+
+// HasVaultScope reports whether roles in a vault can permit the action.
+func (a Action) HasVaultScope() bool { return slices.Contains(vaultActions, a) }
+
+// IsCustomizable reports whether custom policies apply to the action.
+func (a Action) IsCustomizable() bool { return slices.Contains(secretActions(), a) }
 
 // IsAction reports whether an action exists.
 func IsAction(a Action) bool { return slices.Contains(Actions(), a) }
@@ -245,5 +245,5 @@ func secretActions() []Action {
 // grantableActions returns the actions for which a custom policy can grant permissions in addition
 // to those of the built-in policies.
 func grantableActions() []Action {
-	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList, Connect}
+	return []Action{Inject, List, Versions, Delete, Destroy, Lease, Watch, Consume, ConsumerList, Connect}
 }

@@ -68,8 +68,8 @@ type rule struct {
 
 	forbid     bool
 	readsFacts bool // the rule reads the request's context
-	// varies is true if the rule reads a context field other than "granted", such as the time. The
-	// result of such a rule can't be cached.
+	// varies is true if the rule reads a context field other than "granted" and "foreign", such as
+	// the time. The result of such a rule can't be cached.
 	varies      bool
 	readsTime   bool // the rule reads the time, or the context as a whole
 	readsFields bool // the rule reads entity attributes
@@ -211,7 +211,7 @@ func (r *rule) noteField(of ast.IsNode, field string) bool {
 		return true
 	}
 	r.readsFacts = true
-	if field != "granted" {
+	if field != "granted" && field != "foreign" {
 		r.varies, r.readsFields = true, true
 	}
 	r.readsTime = r.readsTime || field == "time"

@@ -8,6 +8,8 @@ import (
 	"github.com/cedar-policy/cedar-go"
 	"github.com/cedar-policy/cedar-go/types"
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
+
+	"github.com/hizo/hizo/api/name"
 )
 
 // Decide evaluates the policies for one request.
@@ -81,8 +83,8 @@ func (rules ruleList) find(id cedar.PolicyID) *rule {
 }
 
 // evaluation holds the parts of a request that policies can read: the principal, the resource and
-// the context. In Cedar's entity hierarchy, the principal's parents are its roles, and the
-// resource's parent is its vault.
+// the context. In Cedar's entity hierarchy, the principal's parents are its roles. The parent of
+// a workload or a resource is its vault.
 type evaluation struct {
 	request   Request
 	principal types.EntityUID
@@ -97,8 +99,10 @@ type evaluation struct {
 
 func newEvaluation(r Request) *evaluation {
 	w := &evaluation{request: r, principal: principalUID(r.Principal)}
-	if CanHold(r.Principal.Kind) {
+	if r.Principal.Kind == name.KindUser {
 		w.roles = r.Roles
+	} else if CanHold(r.Principal, Writer, r.Resource.Vault()) && slices.Contains(r.Roles, Writer) {
+		w.roles = []string{Writer}
 	}
 	return w
 }
@@ -130,10 +134,9 @@ func (w *evaluation) mayMatchPrincipal(r *rule) bool {
 			return false
 		}
 	case ast.ScopeTypeIn:
-		if scope.Entity != w.principal &&
-			!(scope.Entity.Type == typeRole && slices.Contains(w.roles, string(scope.Entity.ID))) {
-			return false
-		}
+		id := string(scope.Entity.ID)
+		return scope.Entity == w.principal || scope.Entity.Type == typeRole && slices.Contains(w.roles, id) ||
+			scope.Entity.Type == typeVault && id == w.request.Principal.Vault()
 	case ast.ScopeTypeIs:
 		if scope.Type != w.principal.Type {
 			return false
@@ -183,7 +186,10 @@ func (w *evaluation) Get(uid types.EntityUID) (types.Entity, bool) {
 	switch {
 	case uid == w.principal:
 		if w.actor == nil {
-			w.actor = &types.Entity{UID: uid, Parents: roleSet(w.roles)}
+			w.actor = &types.Entity{UID: uid, Parents: roleSets()[RoleMask(w.roles)]}
+			if vault := w.request.Principal.Vault(); vault != "" {
+				w.actor.Parents = types.NewEntityUIDSet(append(w.actor.Parents.Slice(), Vault(vault).uid)...)
+			}
 			if w.fields {
 				w.actor.Attributes = named(w.request.Principal.Name)
 			}
@@ -238,6 +244,7 @@ func (w *evaluation) facts() types.Record {
 		"method":    types.String(w.request.Method),
 		"claims":    types.NewEntityUID(typeClaims, "request"),
 		"granted":   types.Boolean(w.request.Granted),
+		"foreign":   types.Boolean(w.request.Foreign),
 		"confirmed": types.Boolean(w.request.Confirmed),
 	}
 	if addr := w.request.Addr; addr.IsValid() {
@@ -250,7 +257,7 @@ func (w *evaluation) facts() types.Record {
 }
 
 // roleSets returns the Cedar parents of a user for every combination of roles. The slice is indexed
-// by a bit mask, in which bit i stands for Roles()[i].
+// by RoleMask.
 var roleSets = sync.OnceValue(func() []types.EntityUIDSet {
 	sets := make([]types.EntityUIDSet, 1<<len(Roles()))
 	for mask := range sets {
@@ -264,22 +271,3 @@ var roleSets = sync.OnceValue(func() []types.EntityUIDSet {
 	}
 	return sets
 })
-
-// roleSet returns the Cedar parents of a user with the given roles. It ignores names that are not
-// roles.
-func roleSet(held []string) types.EntityUIDSet {
-	mask := 0
-	for _, role := range held {
-		switch role {
-		case SecurityEngineer:
-			mask |= 1 << 0
-		case Operator:
-			mask |= 1 << 1
-		case Auditor:
-			mask |= 1 << 2
-		case PipelineOwner:
-			mask |= 1 << 3
-		}
-	}
-	return roleSets()[mask]
-}

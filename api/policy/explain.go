@@ -139,7 +139,7 @@ func hint(r Request) string {
 		return "a workload needs a pipeline that it runs and that was granted this (`hizo pipeline env set`), or a policy like " + example(principalUID(r.Principal).String(), r, "principal ==")
 	case name.KindUser:
 		return fmt.Sprintf("it takes the role %s, or the role %s and a policy like %s",
-			SecurityEngineer, PipelineOwner, example(Role(PipelineOwner).String(), r, "principal in"))
+			SecurityEngineer, PipelineOwner, example(Role(PipelineOwner, "").String(), r, "principal in"))
 	}
 	return "only users and workloads are granted anything"
 }

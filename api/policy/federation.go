@@ -1,6 +1,6 @@
 package policy
 
-// Actions on issuers and bindings. Their resource is the System.
+// Actions on issuers and bindings. The resource is the System for issuers, and the Vault for bindings.
 const (
 	IssuerPut     Action = "issuer.put"
 	IssuerList    Action = "issuer.list"
@@ -12,9 +12,3 @@ const (
 	BindingDelete Action = "binding.delete"
 	BindingTest   Action = "binding.test"
 )
-
-func federationActions() []Action {
-	return []Action{
-		IssuerPut, IssuerList, IssuerGet, IssuerDelete, BindingPut, BindingList, BindingGet, BindingDelete, BindingTest,
-	}
-}

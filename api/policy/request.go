@@ -2,6 +2,7 @@ package policy
 
 import (
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/cedar-policy/cedar-go/types"
@@ -28,19 +29,37 @@ const (
 // name has validated.
 type Resource struct {
 	uid   types.EntityUID
-	vault string // vault of a secret, a pipeline or a lease role
+	vault string // the vault that is the resource's Cedar parent, if any
 	path  string // path of a secret, or name of a pipeline or a lease role
 
 	// for an upstream, the secret and the lease role that supply its credential; see Releasing
 	secret, leaseRole string
+	anyVault          bool // see AnyVault
 }
 
 // System returns the resource for the cluster as a whole.
 func System() Resource { return Resource{uid: types.NewEntityUID(typeSystem, "hizo")} }
 
+// AnyVault returns the resource for a list that names no vault. Policies see the System, but the
+// caller's roles in all vaults count. So the response must be limited to the caller's vaults, unless
+// all teams are meant to see it.
+func AnyVault() Resource {
+	r := System()
+	r.anyVault = true
+	return r
+}
+
 // Vault returns the resource for a vault, which need not exist yet.
 func Vault(vault string) Resource {
 	return Resource{uid: types.NewEntityUID(typeVault, types.String(vault))}
+}
+
+// Folder returns the resource for the secrets of a vault whose paths have the given prefix. Policies
+// see only the Vault. The prefix matters for roles that are limited to a path.
+func Folder(vault, prefix string) Resource {
+	r := Vault(vault)
+	r.path = prefix
+	return r
 }
 
 // Secret returns the resource for a secret. Its Cedar parent is the vault.
@@ -61,13 +80,36 @@ func LeaseRole(vault, role string) Resource {
 	return Resource{uid: types.NewEntityUID(typeLease, types.String(vault+"/"+role)), vault: vault, path: role}
 }
 
-// Role returns the resource for a role that is granted or revoked.
-func Role(role string) Resource {
-	return Resource{uid: types.NewEntityUID(typeRole, types.String(role))}
+// Role returns the resource for a role that is granted or revoked in a vault, or cluster-wide if
+// vault is "".
+func Role(role, vault string) Resource {
+	return Resource{uid: types.NewEntityUID(typeRole, types.String(role)), vault: vault}
 }
 
-// Identity returns the resource for a user, a workload or a node that is the object of an action.
-func Identity(p name.Principal) Resource { return Resource{uid: principalUID(p)} }
+// Identity returns the resource for a user, a workload or a node that is the object of an action. A
+// workload's Cedar parent is its vault.
+func Identity(p name.Principal) Resource { return Resource{uid: principalUID(p), vault: p.Vault()} }
+
+// Vault returns the vault that r is or belongs to, or "" if there is none.
+func (r Resource) Vault() string {
+	if r.uid.Type == typeVault {
+		return string(r.uid.ID)
+	}
+	return r.vault
+}
+
+// Name returns the path of a secret, or the name of a pipeline, lease role or upstream in its vault.
+func (r Resource) Name() string { return r.path }
+
+// IsAnyVault reports whether r is AnyVault.
+func (r Resource) IsAnyVault() bool { return r.anyVault }
+
+// IsUnder reports whether r is the secret with the given path, or a secret or Folder below it. Only
+// whole segments match: "keys" covers "keys/a", but not "keys2".
+func (r Resource) IsUnder(path string) bool {
+	below := strings.HasPrefix(r.path, path+"/")
+	return r.uid.Type == typeSecret && (below || r.path == path) || r.uid.Type == typeVault && below
+}
 
 // Kind returns "vault", "secret", "pipeline", "lease role" or "upstream", for use in messages. It
 // returns "" for the system, identities and roles.
@@ -84,7 +126,7 @@ func (r Resource) String() string { return r.uid.String() }
 // Request is an authorization request. Its names must be canonical (see package name).
 type Request struct {
 	Principal name.Principal
-	Roles     []string // ignored if this kind of principal cannot have roles (see CanHold)
+	Roles     []string // the roles that count for this action on this resource
 	Action    Action
 	Resource  Resource
 
@@ -96,6 +138,9 @@ type Request struct {
 
 	// Granted is true if the principal runs a pipeline that grants the action.
 	Granted bool
+	// Foreign is true if a workload or a run asks for a resource in another vault, which does not
+	// share it. No policy can allow such a request.
+	Foreign bool
 	// Confirmed is true if the request will be carried out only after the user has confirmed it
 	// with a passkey.
 	Confirmed bool
@@ -112,8 +157,8 @@ type Decision struct {
 	// permit does not match.
 	Errors []string
 	// Cacheable is true if the decision depends only on the principal, roles, action, resource,
-	// Request.Granted and the policies. That is the case if no policy has read the time, address,
-	// login method, claims or Request.Confirmed.
+	// Request.Granted, Request.Foreign and the policies. That is the case if no policy has read the
+	// time, address, login method, claims or Request.Confirmed.
 	Cacheable bool
 	// ReadsTime is true if the same request may get another decision at another time.
 	ReadsTime bool

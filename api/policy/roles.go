@@ -12,21 +12,39 @@ const (
 	Operator         = "Operator"
 	Auditor          = "Auditor"
 	PipelineOwner    = "PipelineOwner"
+	Writer           = "Writer"
 )
 
 // Roles returns every role.
-func Roles() []string { return []string{SecurityEngineer, Operator, Auditor, PipelineOwner} }
+func Roles() []string { return []string{SecurityEngineer, Operator, Auditor, PipelineOwner, Writer} }
 
 // IsRole reports whether role exists.
 func IsRole(role string) bool { return slices.Contains(Roles(), role) }
 
-// CanHold reports whether principals of a kind can have roles. Workloads cannot, because the
-// SecurityEngineer role would let them reveal values.
-func CanHold(kind name.Kind) bool { return kind == name.KindUser }
+// RoleMask returns a set of roles as a bit mask, in which bit i stands for Roles()[i]. It ignores
+// names that are not roles.
+func RoleMask(roles []string) (mask uint8) {
+	for i, role := range Roles() {
+		if slices.Contains(roles, role) {
+			mask |= 1 << i
+		}
+	}
+	return mask
+}
 
-// CanGrant reports whether a caller with the given roles may grant and revoke a role. Only
-// SecurityEngineers may. Revoking the role of the last SecurityEngineer is prevented by the state
-// machine, not here.
-func CanGrant(granter []string, role string) bool {
-	return IsRole(role) && slices.Contains(granter, SecurityEngineer)
+// CanHold reports whether a principal can have a role in a vault, or cluster-wide if vault is "".
+// Only a user can be a SecurityEngineer. So neither a job nor the administrator of the single
+// sign-on provider can ever reveal values.
+func CanHold(p name.Principal, role, vault string) bool {
+	switch role {
+	case SecurityEngineer:
+		return p.Kind == name.KindUser
+	case Operator, Auditor:
+		return p.Kind == name.KindUser && vault == ""
+	case PipelineOwner:
+		return p.Kind == name.KindUser || p.Kind == name.KindGroup && vault != ""
+	case Writer:
+		return vault != "" && (p.Kind == name.KindUser || p.Kind == name.KindGroup || p.Vault() == vault)
+	}
+	return false
 }

@@ -41,7 +41,7 @@ func (r Resource) Releasing(secret, leaseRole string) Resource {
 // credentials without the proxy. For other actions, it returns nil. Connect is denied if a policy
 // forbids one of the returned requests. They need not be permitted.
 func (r Request) direct() (list []Request) {
-	if r.Action != Connect {
+	if r.Action != Connect || r.Foreign {
 		return nil
 	}
 	u := r.Resource

@@ -130,7 +130,7 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		switch {
 		case uid.Type != typeAction || !IsAction(action):
 			// Schema validation has already reported the unknown action.
-		case !slices.Contains(secretActions(), action):
+		case !action.IsCustomizable():
 			problems = append(problems, at.problem(fmt.Sprintf("`%s` is decided by the shipped policies alone", uid)))
 		case p.Effect() == cedar.Permit && !slices.Contains(grantableActions(), action):
 			problems = append(problems, at.problem(

@@ -1,6 +1,7 @@
 package fsmtest
 
 import (
+	"path"
 	"strings"
 
 	"github.com/hizo/hizo/fsm"
@@ -41,7 +42,8 @@ func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) 
 
 // federation returns a random command for issuers, claim bindings or logins with assertions.
 func (r *Random) federation(who string) fsm.Command {
-	issuer, binding := r.name("issuer", 3), r.name("binding", 4)
+	workload := r.workload()
+	issuer, binding := r.name("issuer", 3), path.Dir(workload)+"/"+r.name("binding", 2)
 	switch r.rng.IntN(12) {
 	case 0, 1, 2:
 		i := Issuer(issuer)
@@ -55,7 +57,7 @@ func (r *Random) federation(who string) fsm.Command {
 		return r.Command(who, "issuer.delete", "issuer/"+issuer, &fsm.IssuerDelete{Name: issuer})
 	case 4, 5, 6:
 		return r.Command(who, "binding.put", "binding/"+binding, &fsm.ClaimBindingPut{
-			Binding: Binding(binding, issuer, r.name("w", 3)),
+			Binding: Binding(binding, issuer, workload),
 		})
 	case 7:
 		return r.Command(who, "binding.delete", "binding/"+binding, &fsm.ClaimBindingDelete{Name: binding})

@@ -90,7 +90,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		return r.Command(who, "lease.role.delete", role, &fsm.LeaseRoleDelete{Vault: vault, Name: role})
 	case 2, 3, 4, 5:
 		have, _ := r.store.LeaseRole(vault, role)
-		l := r.NewLease(have, fmt.Sprint("lease", r.rng.Uint32()), "workload/"+r.name("w", 3))
+		l := r.NewLease(have, fmt.Sprint("lease", r.rng.Uint32()), "workload/"+r.workload())
 		if r.rng.IntN(2) == 0 {
 			l.Pipeline = vault + "/" + r.name("p", 2)
 		}
@@ -113,7 +113,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 				ID: one(fsm.LeaseActive, fsm.LeaseCreating, fsm.LeaseIrrevocable).ID,
 			}, {Of: fsm.LeasesOfRole, Name: vault + "/" + role},
 			{
-				Of: fsm.LeasesOfPrincipal, Name: "workload/" + r.name("w", 3),
+				Of: fsm.LeasesOfPrincipal, Name: "workload/" + r.workload(),
 			}, {Of: fsm.LeasesOfPipeline, Name: vault + "/" + r.name("p", 2)},
 			{Of: fsm.LeasesOfAdmin, Name: vault + "/admin", Version: uint32(r.rng.IntN(3))}, {Of: "nothing", Name: "x"},
 		}[r.rng.IntN(6)]

@@ -3,6 +3,7 @@ package fsmtest
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/fsm"
 )
@@ -28,6 +29,9 @@ func (r *Random) pipeline(who string) fsm.Command {
 	switch r.rng.IntN(14) {
 	case 12, 13:
 		user := fsm.PipelineUser{Vault: vault, Pipeline: name, Principal: who, MAC: []byte("mac")}
+		if r.Index%3 == 0 {
+			user.Principal = "group/g"
+		}
 		return r.Command(who, "pipeline.grant", where, &fsm.PipelineUsersSet{
 			Users: []fsm.PipelineUser{user}, Remove: r.rng.IntN(3) == 0,
 		})
@@ -61,8 +65,8 @@ func (r *Random) pipeline(who string) fsm.Command {
 	next := Pipeline(vault, name)
 	next.Offline = uint32(r.rng.IntN(3)) * fsm.MaxPipelineOffline / 2
 	for n := range 3 {
-		if r.rng.IntN(3) == 0 {
-			next.Identities = append(next.Identities, fmt.Sprintf("workload/w%d", n))
+		if r.rng.IntN(3) == 0 && strings.HasPrefix(workloads[n], vault) {
+			next.Identities = append(next.Identities, fsm.ObjWorkload(workloads[n]))
 		}
 		switch v := (fsm.PipelineVariable{Name: fmt.Sprintf("V%d", n)}); r.rng.IntN(4) {
 		case 0:

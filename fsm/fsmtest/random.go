@@ -114,7 +114,26 @@ func (r *Random) principal() string {
 	if r.rng.IntN(2) == 0 {
 		return "user/" + r.name("u", 4)
 	}
-	return "workload/" + r.name("w", 3)
+	return "workload/" + r.workload()
+}
+
+// workload returns the name of one of three workloads. The first two are in the same vault.
+func (r *Random) workload() string { return workloads[r.rng.IntN(len(workloads))] }
+
+var workloads = []string{"v0/w0", "v0/w1", "v1/w2"}
+
+// team returns a random command that delegates a vault, or changes its roles or shares.
+func (r *Random) team(who, vault string) fsm.Command {
+	share := fsm.ShareName{Vault: vault, With: r.name("v", 3), Kind: fsm.ShareSecret, Name: r.name("p", 2)}
+	role := fsm.RoleBinding{
+		Role: []string{fsm.RoleSecurityEngineer, "Writer"}[r.rng.IntN(2)], Vault: vault, By: who,
+		Principal: []string{"user/u0", "group/g", r.principal()}[r.rng.IntN(3)],
+	}
+	return r.Command(who, "team", vault, []fsm.Body{
+		&fsm.Delegation{Vault: vault, Quota: uint32(r.rng.IntN(101)), By: who},
+		&fsm.Share{ShareName: share, By: who}, &fsm.ShareRemove{ShareName: share},
+		&role, &fsm.RoleRevoke{Role: role.Role, Principal: role.Principal, Vault: vault},
+	}[r.rng.IntN(5)])
 }
 
 func (r *Random) role() string {
@@ -201,6 +220,9 @@ func (r *Random) make() fsm.Command {
 	if r.rng.IntN(30) == 0 {
 		return r.sso(who)
 	}
+	if r.rng.IntN(20) == 0 {
+		return r.team(who, vault)
+	}
 	switch r.rng.IntN(44) {
 	case 0:
 		c := r.Vault(vault)
@@ -252,7 +274,7 @@ func (r *Random) make() fsm.Command {
 		})
 	case 18:
 		return r.Command(who, "workload", "", &fsm.WorkloadPut{
-			Workload: fsm.Workload{Name: r.name("w", 3)},
+			Workload: fsm.Workload{Name: r.workload()},
 		})
 	case 19:
 		return r.Command(who, "disable", "", &fsm.PrincipalDisable{
@@ -275,7 +297,7 @@ func (r *Random) make() fsm.Command {
 			uses = 2
 		}
 		return r.Command(who, "secretid", "", &fsm.SecretIDPut{SecretID: fsm.SecretID{
-			Hash: HashOf(r.name("id", 20)), Workload: r.name("w", 3), Expires: r.expires(), Uses: uses,
+			Hash: HashOf(r.name("id", 20)), Workload: r.workload(), Expires: r.expires(), Uses: uses,
 		}})
 	case 24, 25, 26:
 		principal := r.principal()

@@ -27,7 +27,7 @@ func (r *Random) start() fsm.Command {
 	if binding, ok := r.store.ClaimBinding(r.name("binding", 4)); ok && r.rng.IntN(2) == 0 {
 		login = r.Federated(r.store, binding.Name, r.newToken(), r.name("assertion", 10))
 	} else {
-		principal := "workload/" + r.name("w", 3)
+		principal := "workload/" + r.workload()
 		body := fsm.Login{ClientKey: []byte{byte(r.rng.IntN(3))}}
 		if id, ok := r.store.SecretID(HashOf(r.name("id", 20))); ok {
 			principal, body.SecretID = "workload/"+id.Workload, id.Hash

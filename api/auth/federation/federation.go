@@ -14,10 +14,12 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/secret"
@@ -32,6 +34,7 @@ type Federation struct {
 	mu       sync.Mutex
 	issuers  compiled[Issuer]
 	bindings compiled[Binding]
+	byVault  map[string][]*Binding // see Trust
 }
 
 // compiled is a cache of compiled issuers or compiled bindings. To detect a stale cache, the
@@ -142,6 +145,8 @@ func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret, deviceSecret s
 type Trust struct {
 	Issuers  map[string]*Issuer
 	Bindings map[string]*Binding
+	byVault  map[string][]*Binding // sorted by name; the key "" has the bindings of all vaults
+	store    *fsm.Store
 }
 
 // Load returns the stored issuers and bindings in compiled form.
@@ -164,8 +169,14 @@ func (f *Federation) Load(s State) (*Trust, error) {
 			return nil, err
 		}
 		f.bindings = compiled[Binding]{known: true, index: bindings, byName: all}
+		f.byVault = map[string][]*Binding{}
+		for _, n := range slices.Sorted(maps.Keys(all)) {
+			for _, vault := range []string{"", name.VaultOf(n)} {
+				f.byVault[vault] = append(f.byVault[vault], all[n])
+			}
+		}
 	}
-	return &Trust{Issuers: f.issuers.byName, Bindings: f.bindings.byName}, nil
+	return &Trust{Issuers: f.issuers.byName, Bindings: f.bindings.byName, byVault: f.byVault, store: s.Store}, nil
 }
 
 func (f *Federation) loadIssuers(s State) (map[string]*Issuer, error) {
@@ -193,6 +204,10 @@ func (f *Federation) loadIssuers(s State) (map[string]*Issuer, error) {
 func (f *Federation) loadBindings(s State) (map[string]*Binding, error) {
 	all := make(map[string]*Binding)
 	for _, b := range s.Store.ClaimBindings() {
+		if before, ok := f.bindings.byName[b.Name]; ok && before.Changed == b.Changed {
+			all[b.Name] = before
+			continue
+		}
 		if err := s.Verify(b, b.MAC, fsm.ObjClaimBinding(b.Name)); errors.Is(err, keyring.ErrMAC) {
 			continue
 		} else if err != nil {
@@ -274,10 +289,11 @@ type Proof struct {
 }
 
 // Prove verifies a machine's JWT or certificate, and finds the single workload that the machine may
-// log in as. A non-empty `workload` argument restricts the search to that workload. A rejected
-// credential results in an *issuer.Rejection error. Prove may block while it fetches the issuer's
-// keys.
-func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int64) (*Proof, error) {
+// log in as. The `asked` argument is a workload (VAULT/NAME), a vault, or empty. If it is empty, the
+// bindings of delegated vaults do not count, so that one team cannot capture or break the logins of
+// another. A rejected credential results in an *issuer.Rejection error. Prove may block while it
+// fetches the issuer's keys.
+func (t *Trust) Prove(ctx context.Context, e *Evidence, asked string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {
 		return nil, &issuer.Rejection{Why: issuer.NoIssuer}
@@ -286,9 +302,10 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 	if out.Assertion, err = out.Issuer.Verify(ctx, e, now); err != nil {
 		return out, err
 	}
-	for _, n := range slices.Sorted(maps.Keys(t.Bindings)) {
-		b := t.Bindings[n]
-		if b.Issuer != out.Issuer.Name || workload != "" && b.Workload != workload || !b.matches(out.Assertion.Claims) {
+	vault, _, exact := strings.Cut(asked, "/")
+	for _, b := range t.byVault[vault] {
+		if b.Issuer != out.Issuer.Name || exact && b.Workload != asked ||
+			vault == "" && t.store.Index(fsm.ObjDelegation(name.VaultOf(b.Name))) != 0 || !b.matches(out.Assertion.Claims) {
 			continue
 		}
 		if out.Binding != nil && out.Binding.Workload != b.Workload {

@@ -26,10 +26,25 @@ func RenewToken(a *gate.Attempt, expires int64) (fsm.Body, error) {
 func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
 	c := res.Caller
 	token, _ := res.Store.Token(c.TokenHash[:])
+	var vaultRoles []fsm.RoleBinding
+	for grantee := range c.Grantees() {
+		vaultRoles = append(vaultRoles, res.Store.AllVaultRoles(grantee)...)
+	}
 	return &hizov1.WhoAmIResponse{
+		VaultRoles: RolesToProto(vaultRoles), Groups: c.Groups,
 		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000,
 		MaxExpiresUnix: c.MaxExpires / 1000,
 		ClusterId:      fmt.Sprintf("%x", res.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
 		IssuedUnix: token.Issued / 1000,
 	}
+}
+
+// RolesToProto converts role bindings to their API form.
+func RolesToProto(bindings []fsm.RoleBinding) (out []*hizov1.RoleBinding) {
+	for _, b := range bindings {
+		out = append(out, &hizov1.RoleBinding{
+			Role: b.Role, Principal: b.Principal, Vault: b.Vault, Path: b.Path, By: b.By, CreatedUnix: b.Created / 1000,
+		})
+	}
+	return out
 }

@@ -3,6 +3,7 @@ package grant
 import (
 	"context"
 	"iter"
+	"maps"
 	"slices"
 	"strings"
 
@@ -22,6 +23,7 @@ func MayInject(a *gate.Attempt, vault, path string) (bool, error) {
 type Injectable struct {
 	run    *gate.Run
 	scopes policy.Scopes
+	home   string // vault of the workload, or of the pipeline that a user runs
 }
 
 // Prepare implements gate.Call.Prepare. It loads the caller's pipeline and the scopes of the
@@ -35,11 +37,14 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 		if err != nil {
 			return err
 		}
-		in.scopes = set.Scopes(policy.Request{
-			Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: policy.Inject,
-		})
+		in.home = a.Caller.Principal.Vault()
+		q, err := a.RequestOf(a.Caller, "", new(gate.OnVault(policy.Inject, in.home)))
+		if err != nil {
+			return err
+		}
+		in.scopes = set.Scopes(q)
 	} else { // a user can inject secrets only by running a pipeline
-		a.Subjects[0].Granted = in.run.Name != ""
+		a.Subjects[0].Granted, in.home = in.run.Name != "", in.run.Pipeline.Vault
 	}
 	a.Entitled = in.run.Name != "" || in.scopes.All || len(in.scopes.Vaults)+len(in.scopes.Secrets) > 0
 	return nil
@@ -56,8 +61,15 @@ func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after st
 	for _, secret := range in.scopes.Secrets {
 		named[secret.Vault] = append(named[secret.Vault], secret.Path)
 	}
+	whole := map[string]bool{in.home: true} // the reachable vaults, and whether all their secrets are
+	for _, share := range store.SharesReceived(in.home) {
+		whole[share.Vault] = whole[share.Vault] || share.Kind == fsm.ShareVault
+		if share.Kind == fsm.ShareSecret {
+			named[share.Vault] = append(named[share.Vault], share.Name)
+		}
+	}
 	page := func(vault, after string) (secrets []fsm.Secret) {
-		if in.scopes.All || slices.Contains(in.scopes.Vaults, vault) {
+		if whole[vault] && (in.scopes.All || slices.Contains(in.scopes.Vaults, vault)) {
 			return store.Secrets(vault, "", after, 256)
 		}
 		for _, path := range slices.Compact(slices.Sorted(slices.Values(named[vault]))) {
@@ -69,16 +81,16 @@ func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after st
 	}
 	return func(yield func(string, fsm.Secret) bool) {
 		first, path, _ := strings.Cut(after, "/")
-		for _, vault := range store.Vaults() {
-			if vault.Name < first {
+		for _, vault := range slices.Sorted(maps.Keys(whole)) {
+			if vault < first {
 				continue
 			}
-			if vault.Name > first {
+			if vault > first {
 				path = ""
 			}
-			for secrets := page(vault.Name, path); len(secrets) > 0; secrets = page(vault.Name, path) {
+			for secrets := page(vault, path); len(secrets) > 0; secrets = page(vault, path) {
 				for _, secret := range secrets {
-					if path = secret.Path; ctx.Err() != nil || !yield(vault.Name, secret) {
+					if path = secret.Path; ctx.Err() != nil || !yield(vault, secret) {
 						return
 					}
 				}

@@ -1,6 +1,7 @@
 package grant
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/hizo/hizo/api/gate"
@@ -79,4 +80,36 @@ func SecretReferences(run *gate.Run) (refs []name.Reference) {
 		}
 	}
 	return refs
+}
+
+// RunnablePipelines returns the pipelines that the caller, or one of its groups, is allowed to run.
+// Unless vault is "", it returns only those of that vault.
+func RunnablePipelines(a *gate.Attempt, vault string) (list []string) {
+	for grantee := range a.Caller.Grantees() {
+		list = append(list, a.Store.PipelinesRunBy(grantee)...)
+	}
+	return slices.DeleteFunc(list, func(p string) bool { return vault != "" && name.VaultOf(p) != vault })
+}
+
+// VisiblePipelines yields the pipelines that the caller may list by a role, or may run. The other
+// arguments are those of fsm.Store.PipelinesAfter.
+func VisiblePipelines(a *gate.Attempt, vault, after string) (iter.Seq2[string, fsm.Pipeline], error) {
+	byRole, err := a.Vaults(policy.PipelineList)
+	if err != nil || byRole.Has(vault) {
+		return a.Store.PipelinesAfter(vault, after), err
+	}
+	runnable, vaults := RunnablePipelines(a, vault), byRole
+	if vault != "" {
+		vaults = nil
+	}
+	for _, p := range runnable {
+		vaults = vaults.With(name.VaultOf(p))
+	}
+	return func(yield func(string, fsm.Pipeline) bool) {
+		for n, p := range gate.InVaults(vaults, after, a.Store.PipelinesAfter) {
+			if (byRole.Has(p.Vault) || slices.Contains(runnable, n)) && !yield(n, p) {
+				return
+			}
+		}
+	}, nil
 }

@@ -226,7 +226,7 @@ func ConsumerSubject(a *gate.Attempt, t gate.Subject) (_ gate.Subject, access bo
 			continue
 		}
 		if u, _, err = FindUpstream(a, name.Upstream{Vault: u.Vault, Name: u.Name}); err != nil || u.Secret == of.Path {
-			t.Granted = true
+			t.Granted, t.Shared = true, true
 			return t, err == nil, err
 		}
 	}

@@ -1,13 +1,17 @@
 package login
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
 	"fmt"
+	"strings"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth/federation"
@@ -76,10 +80,12 @@ func WithSVID(ctx context.Context, f *federation.Federation, req *hizov1.LoginSP
 func federatedLogin(
 	f *federation.Federation, method string, e *federation.Evidence, asked string, seconds int64,
 ) (*gate.Login, error) {
-	if asked != "" {
-		if _, err := name.Workload(asked); err != nil {
-			return nil, err
-		}
+	check := name.Vault
+	if strings.Contains(asked, "/") {
+		check = name.Workload
+	}
+	if _, err := check(asked); err != nil && asked != "" {
+		return nil, err
 	}
 	ttl, err := request.ParseTTL(seconds, gate.MaxTokenTTL)
 	if err != nil {
@@ -90,12 +96,11 @@ func federatedLogin(
 		// the login may be retried, so clear the results of any earlier attempt
 		l.Proof, l.DenialReason, l.DenialError, l.Account.Name = nil, "", nil, asked
 		a.DependOn(fsm.ObjIssuers)
-		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := f.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
 		if err != nil {
 			return false, err
 		}
-		found, err := trust.Prove(ctx, e, asked, a.Now)
+		found, err := trust.Prove(ctx, e, cmp.Or(asked, vaultOfPipeline(ctx)), a.Now)
 		l.Claims = auditClaims(e, found)
 		if why, ok := issuer.Reason(err); ok {
 			l.DenialReason = string(why)
@@ -110,6 +115,8 @@ func federatedLogin(
 		if err != nil {
 			return false, err
 		}
+		// Depend on this binding only, so that changes by other teams cannot make the login stale.
+		a.DependOnIndex(fsm.ObjClaimBinding(found.Binding.Name), found.Binding.Changed)
 		if found.Issuer.Kind == issuer.SPIFFE {
 			l.Method = gate.MethodSPIFFE
 		}
@@ -127,6 +134,12 @@ func federatedLogin(
 		return enabled, err
 	}
 	return l, nil
+}
+
+// vaultOfPipeline returns the vault of the pipeline that a request names, or "".
+func vaultOfPipeline(ctx context.Context) string {
+	p, _ := name.ParsePipeline(strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ","))
+	return p.Vault
 }
 
 // maxUnverified limits the text that an unauthenticated client can write to the audit log, in

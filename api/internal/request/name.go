@@ -1,6 +1,8 @@
 package request
 
 import (
+	"strings"
+
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/name"
 )
@@ -45,4 +47,21 @@ func ParseUpstream(vault, upstream string) (name.Upstream, error) {
 func UpstreamNotFound(n name.Upstream) error {
 	return apierror.NotFound(
 		"upstream %s not found: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
+}
+
+// ParseOwnWorkload validates the name of a workload that must belong to the given vault. It accepts
+// NAME, VAULT/NAME and workload/VAULT/NAME.
+func ParseOwnWorkload(vault, n string) (name.Principal, error) {
+	if rest, ok := strings.CutPrefix(n, "workload/"); ok && (vault != "workload" || strings.Contains(rest, "/")) {
+		n = rest
+	}
+	if !strings.Contains(n, "/") {
+		n = vault + "/" + n
+	}
+	p, err := ParseWorkload(n)
+	if err == nil && p.Vault() != vault {
+		err = apierror.Invalid("workload", "%s is not in the vault %s: create a workload there, and use `hizo vault share add` for what it needs from other vaults",
+			p, vault)
+	}
+	return p, err
 }

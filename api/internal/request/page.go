@@ -1,6 +1,7 @@
 package request
 
 import (
+	"context"
 	"fmt"
 	"iter"
 	"maps"
@@ -8,6 +9,10 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
 )
 
 // Pagination uses cursors: a client passes an item's cursor as the "after" parameter to continue
@@ -110,4 +115,27 @@ func MostUrgent[M proto.Message](l *Limits, items []M, urgent func(M) bool) (kep
 		}
 	}
 	return kept, uint32(len(items) - len(kept))
+}
+
+// ListInVaults authorizes a list of one vault, or of all vaults of the caller if vault is "". It
+// passes the items of those vaults to `collect`. The `list` argument is a method like
+// (*fsm.Store).WorkloadsAfter.
+func ListInVaults[T, R any](
+	ctx context.Context, g *gate.Gate, action policy.Action, vault, after string,
+	list func(s *fsm.Store, vault, after string) iter.Seq2[string, T],
+	collect func(res *gate.Result, items iter.Seq2[string, T]) R,
+) (none R, _ error) {
+	t, err := OnVaults(action, vault)
+	if err != nil {
+		return none, err
+	}
+	return gate.Read(ctx, g, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (R, error) {
+		vaults, err := res.Vaults(action, vault)
+		if err != nil {
+			return none, err
+		}
+		return collect(res, gate.InVaults(vaults, after, func(vault, after string) iter.Seq2[string, T] {
+			return list(res.Store, vault, after)
+		})), nil
+	})
 }

@@ -11,9 +11,18 @@ func OnIssuer(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: "issuer/" + n}
 }
 
-// OnBinding returns the authorization subject for an action on a claim binding.
+// OnBinding returns the authorization subject for an action on the claim binding VAULT/NAME.
 func OnBinding(action policy.Action, n string) gate.Subject {
-	return gate.Subject{Action: action, Resource: policy.System(), Name: "binding/" + n}
+	return gate.Subject{Action: action, Resource: policy.Vault(name.VaultOf(n)), Name: "binding/" + n}
+}
+
+// OnVaults returns the authorization subject for a list of one vault, or of all vaults of the caller
+// if vault is "". Build the list from gate.Result.Vaults.
+func OnVaults(action policy.Action, vault string) (gate.Subject, error) {
+	if _, err := name.Vault(vault); err != nil && vault != "" {
+		return gate.Subject{}, err
+	}
+	return gate.OnVault(action, vault), nil
 }
 
 // OnPipeline returns the authorization subject for an action on a pipeline.

@@ -1,5 +1,17 @@
 // What no permit can give, whoever wrote it.
 
+@id("shipped/only-shares-cross-vaults")
+@reason("it is in another vault, whose SecurityEngineer has to share it with `hizo vault share add`")
+forbid (
+  principal,
+  action in [
+    Hizo::Action::"inject", Hizo::Action::"lease", Hizo::Action::"connect", Hizo::Action::"watch",
+    Hizo::Action::"consume", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"consumer.list"
+  ],
+  resource
+)
+when { context.foreign };
+
 @id("shipped/only-security-engineers-reveal")
 @reason("only the role SecurityEngineer reveals values; a workload has them injected")
 forbid (principal, action == Hizo::Action::"reveal", resource)
@@ -10,24 +22,29 @@ unless { principal in Hizo::Role::"SecurityEngineer" };
 forbid (principal, action == Hizo::Action::"inject", resource)
 unless { principal is Hizo::Workload || principal is Hizo::User && context.granted };
 
-@id("shipped/only-security-engineers-change-secrets")
-@reason("only the role SecurityEngineer changes secrets")
+@id("shipped/only-writers-change-secrets")
+@reason("only the roles SecurityEngineer and Writer change secrets")
 forbid (
   principal,
-  action in [Hizo::Action::"put", Hizo::Action::"delete", Hizo::Action::"undelete", Hizo::Action::"destroy"],
+  action in [
+    Hizo::Action::"put", Hizo::Action::"delete", Hizo::Action::"destroy"
+  ],
   resource
 )
+unless { principal in Hizo::Role::"SecurityEngineer" || principal in Hizo::Role::"Writer" };
+
+@id("shipped/only-security-engineers-undelete")
+@reason("only the role SecurityEngineer restores deleted versions")
+forbid (principal, action == Hizo::Action::"undelete", resource)
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-pipelines-list")
-@reason("names of secrets are shown to SecurityEngineers, and where a policy permits to PipelineOwners and workloads")
-forbid (
-  principal,
-  action in [Hizo::Action::"list", Hizo::Action::"versions"],
-  resource
-)
+@reason("names of secrets are shown to SecurityEngineers, Writers and Auditors, and where a policy permits to PipelineOwners and workloads")
+forbid (principal, action in [Hizo::Action::"list", Hizo::Action::"versions"], resource)
 unless {
   principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Writer" ||
+  principal in Hizo::Role::"Auditor" ||
   principal in Hizo::Role::"PipelineOwner" ||
   principal is Hizo::Workload
 };
@@ -37,25 +54,63 @@ unless {
 forbid (
   principal,
   action in [
-    Hizo::Action::"vault.create", Hizo::Action::"vault.list",
-    Hizo::Action::"user.create", Hizo::Action::"user.list", Hizo::Action::"user.disable",
-    Hizo::Action::"role.grant", Hizo::Action::"role.revoke", Hizo::Action::"role.list",
-    Hizo::Action::"workload.create", Hizo::Action::"workload.list", Hizo::Action::"workload.secret-id",
-    Hizo::Action::"certificate.issue", Hizo::Action::"link.create",
-    Hizo::Action::"policy.put", Hizo::Action::"policy.list", Hizo::Action::"policy.get", Hizo::Action::"policy.delete",
-    Hizo::Action::"cluster.approve", Hizo::Action::"cluster.lift"
+    Hizo::Action::"vault.create", Hizo::Action::"user.create", Hizo::Action::"user.disable",
+    Hizo::Action::"role.grant", Hizo::Action::"role.revoke", Hizo::Action::"workload.create",
+    Hizo::Action::"workload.secret-id", Hizo::Action::"certificate.issue", Hizo::Action::"link.create",
+    Hizo::Action::"policy.put", Hizo::Action::"policy.delete", Hizo::Action::"cluster.approve",
+    Hizo::Action::"cluster.lift", Hizo::Action::"vault.delegate", Hizo::Action::"share.add",
+    Hizo::Action::"share.remove"
   ],
   resource
 )
 unless { principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/only-two-roles-read-settings")
+@reason("only the roles SecurityEngineer and Auditor see identities, policies and other settings")
+forbid (
+  principal,
+  action in [
+    Hizo::Action::"user.list", Hizo::Action::"role.list", Hizo::Action::"workload.list",
+    Hizo::Action::"policy.list", Hizo::Action::"policy.get", Hizo::Action::"share.list",
+    Hizo::Action::"issuer.list", Hizo::Action::"issuer.get", Hizo::Action::"binding.list",
+    Hizo::Action::"binding.get", Hizo::Action::"upstream.list", Hizo::Action::"lease.role.list",
+    Hizo::Action::"rotation.list", Hizo::Action::"rotation.show"
+  ],
+  resource
+)
+unless { principal in Hizo::Role::"SecurityEngineer" || principal in Hizo::Role::"Auditor" };
+
+@id("shipped/only-roles-list-vaults")
+@reason("only the roles SecurityEngineer, Auditor, PipelineOwner and Writer list vaults")
+forbid (principal, action == Hizo::Action::"vault.list", resource)
+unless {
+  principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Auditor" ||
+  principal in Hizo::Role::"PipelineOwner" ||
+  principal in Hizo::Role::"Writer"
+};
+
+@id("shipped/only-ones-own-access")
+@reason("only the roles SecurityEngineer and Auditor see the access of others than oneself")
+forbid (
+  principal,
+  action in [
+    Hizo::Action::"policy.explain", Hizo::Action::"passkey.list", Hizo::Action::"lease.list"
+  ],
+  resource
+)
+unless {
+  principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Auditor" ||
+  resource == principal
+};
 
 @id("shipped/only-ones-own")
 @reason("only the role SecurityEngineer does this for others than oneself")
 forbid (
   principal,
   action in [
-    Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"policy.explain",
-    Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
+    Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"passkey.revoke"
   ],
   resource
 )
@@ -98,10 +153,25 @@ forbid (
 )
 unless { principal in Hizo::Role::"Operator" };
 
-@id("shipped/only-operators-see-members")
-@reason("only the roles Operator and SecurityEngineer see the members")
-forbid (principal, action in [Hizo::Action::"cluster.members", Hizo::Action::"cluster.attest"], resource)
+@id("shipped/only-operators-attest")
+@reason("only the roles Operator and SecurityEngineer attest nodes")
+forbid (principal, action == Hizo::Action::"cluster.attest", resource)
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/only-some-see-the-cluster")
+@reason("only the roles Operator, SecurityEngineer and Auditor see the members, keys and failed leases")
+forbid (
+  principal,
+  action in [
+    Hizo::Action::"cluster.members", Hizo::Action::"keys.list", Hizo::Action::"lease.failed.list"
+  ],
+  resource
+)
+unless {
+  principal in Hizo::Role::"Operator" ||
+  principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Auditor"
+};
 
 @id("shipped/only-security-engineers-change-who-unseals")
 @reason("only the role SecurityEngineer rotates a vault's key by hand and says who the key holders are")
@@ -112,7 +182,7 @@ unless { principal in Hizo::Role::"SecurityEngineer" };
 @reason("only the roles Operator and SecurityEngineer rotate the cluster's keys")
 forbid (
   principal,
-  action in [Hizo::Action::"keys.rotate", Hizo::Action::"keys.schedule", Hizo::Action::"keys.list", Hizo::Action::"keys.confirm"],
+  action in [Hizo::Action::"keys.rotate", Hizo::Action::"keys.schedule", Hizo::Action::"keys.confirm"],
   resource
 )
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
@@ -163,17 +233,27 @@ forbid (principal, action in [Hizo::Action::"pipeline.grant", Hizo::Action::"pip
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-pipeline-owners-own")
-@reason("only the roles PipelineOwner and SecurityEngineer create and see pipelines, rotate their keys, and change, re-encrypt and revoke encrypted variables")
+@reason("only the roles PipelineOwner and SecurityEngineer create pipelines, rotate their keys, and change, re-encrypt and revoke encrypted variables")
 forbid (
   principal,
   action in [
-    Hizo::Action::"pipeline.create", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
-    Hizo::Action::"pipeline.set", Hizo::Action::"pipeline.key", Hizo::Action::"pipeline.rotate-key",
-    Hizo::Action::"pipeline.revoke-encrypted", Hizo::Action::"pipeline.reencrypt"
+    Hizo::Action::"pipeline.create", Hizo::Action::"pipeline.set", Hizo::Action::"pipeline.key",
+    Hizo::Action::"pipeline.rotate-key", Hizo::Action::"pipeline.revoke-encrypted",
+    Hizo::Action::"pipeline.reencrypt"
   ],
   resource
 )
 unless { principal in Hizo::Role::"PipelineOwner" || principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/only-some-see-pipelines")
+@reason("a pipeline is shown to PipelineOwners, SecurityEngineers, Auditors and the users who run it")
+forbid (principal, action in [Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show"], resource)
+unless {
+  principal in Hizo::Role::"PipelineOwner" ||
+  principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Auditor" ||
+  principal is Hizo::User && context.granted
+};
 
 @id("shipped/only-runs-connect")
 @reason("a person connects only as a pipeline, where a SecurityEngineer allowed it")
@@ -184,7 +264,7 @@ unless { principal is Hizo::Workload || principal is Hizo::User && context.grant
 @reason("only the role SecurityEngineer says where a credential may go")
 forbid (
   principal,
-  action in [Hizo::Action::"upstream.put", Hizo::Action::"upstream.check", Hizo::Action::"upstream.list", Hizo::Action::"upstream.delete"],
+  action in [Hizo::Action::"upstream.put", Hizo::Action::"upstream.check", Hizo::Action::"upstream.delete"],
   resource
 )
 unless { principal in Hizo::Role::"SecurityEngineer" };
@@ -198,21 +278,21 @@ unless { principal is Hizo::Workload || principal is Hizo::User && context.grant
 @reason("only the role SecurityEngineer says what is leased where")
 forbid (
   principal,
-  action in [Hizo::Action::"lease.role.put", Hizo::Action::"lease.role.list", Hizo::Action::"lease.role.delete"],
+  action in [Hizo::Action::"lease.role.put", Hizo::Action::"lease.role.delete"],
   resource
 )
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-ones-own-leases")
-@reason("only the role SecurityEngineer sees and revokes the leases of others than oneself")
-forbid (principal, action in [Hizo::Action::"lease.list", Hizo::Action::"lease.revoke"], resource)
+@reason("only the role SecurityEngineer revokes the leases of others than oneself")
+forbid (principal, action == Hizo::Action::"lease.revoke", resource)
 unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
 
 @id("shipped/only-operators-clear-failed-leases")
-@reason("only the roles Operator and SecurityEngineer see, retry and clear users that could not be dropped")
+@reason("only the roles Operator and SecurityEngineer retry and clear users that could not be dropped")
 forbid (
   principal,
-  action in [Hizo::Action::"lease.failed.list", Hizo::Action::"lease.failed.retry", Hizo::Action::"lease.failed.clear"],
+  action in [Hizo::Action::"lease.failed.retry", Hizo::Action::"lease.failed.clear"],
   resource
 )
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
@@ -222,8 +302,8 @@ unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"Securi
 forbid (
   principal,
   action in [
-    Hizo::Action::"rotation.set", Hizo::Action::"rotation.use", Hizo::Action::"rotation.list", Hizo::Action::"rotation.show",
-    Hizo::Action::"rotation.run", Hizo::Action::"rotation.pause", Hizo::Action::"rotation.delete"
+    Hizo::Action::"rotation.set", Hizo::Action::"rotation.use", Hizo::Action::"rotation.run",
+    Hizo::Action::"rotation.pause", Hizo::Action::"rotation.delete"
   ],
   resource
 )
@@ -234,8 +314,8 @@ unless { principal in Hizo::Role::"SecurityEngineer" };
 forbid (
   principal,
   action in [
-    Hizo::Action::"issuer.put", Hizo::Action::"issuer.list", Hizo::Action::"issuer.get", Hizo::Action::"issuer.delete",
-    Hizo::Action::"binding.put", Hizo::Action::"binding.list", Hizo::Action::"binding.get", Hizo::Action::"binding.delete", Hizo::Action::"binding.test"
+    Hizo::Action::"issuer.put", Hizo::Action::"issuer.delete", Hizo::Action::"binding.put",
+    Hizo::Action::"binding.delete", Hizo::Action::"binding.test"
   ],
   resource
 )
@@ -252,7 +332,8 @@ unless {
   principal in Hizo::Role::"SecurityEngineer" ||
   principal in Hizo::Role::"PipelineOwner" ||
   principal is Hizo::Workload ||
-  action == Hizo::Action::"watch" && context.granted
+  action == Hizo::Action::"watch" && context.granted ||
+  action == Hizo::Action::"consumer.list" && principal in Hizo::Role::"Auditor"
 };
 
 @id("shipped/only-runs-consume")

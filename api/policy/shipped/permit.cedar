@@ -8,9 +8,20 @@ permit (
   principal in Hizo::Role::"SecurityEngineer",
   action in [
     Hizo::Action::"reveal", Hizo::Action::"put", Hizo::Action::"list", Hizo::Action::"versions",
-    Hizo::Action::"delete", Hizo::Action::"undelete", Hizo::Action::"destroy",
-    Hizo::Action::"watch", Hizo::Action::"consumer.list",
-    Hizo::Action::"vault.create", Hizo::Action::"vault.list"
+    Hizo::Action::"delete", Hizo::Action::"undelete", Hizo::Action::"destroy", Hizo::Action::"watch",
+    Hizo::Action::"consumer.list", Hizo::Action::"vault.create", Hizo::Action::"vault.list",
+    Hizo::Action::"vault.delegate", Hizo::Action::"share.add", Hizo::Action::"share.remove",
+    Hizo::Action::"share.list"
+  ],
+  resource
+);
+
+// A Writer stores values, and can never reveal them.
+@id("shipped/writer")
+permit (
+  principal in Hizo::Role::"Writer",
+  action in [
+    Hizo::Action::"put", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"vault.list"
   ],
   resource
 );
@@ -107,6 +118,24 @@ permit (principal in Hizo::Role::"SecurityEngineer", action == Hizo::Action::"au
 @id("shipped/auditor-releases")
 permit (principal in Hizo::Role::"Auditor", action == Hizo::Action::"audit.releases", resource);
 
+// Auditors read all metadata, but nothing that compares values or contacts a server.
+@id("shipped/auditor-metadata")
+permit (
+  principal in Hizo::Role::"Auditor",
+  action in [
+    Hizo::Action::"user.list", Hizo::Action::"role.list", Hizo::Action::"workload.list",
+    Hizo::Action::"policy.list", Hizo::Action::"policy.get", Hizo::Action::"share.list",
+    Hizo::Action::"issuer.list", Hizo::Action::"issuer.get", Hizo::Action::"binding.list",
+    Hizo::Action::"binding.get", Hizo::Action::"upstream.list", Hizo::Action::"lease.role.list",
+    Hizo::Action::"rotation.list", Hizo::Action::"rotation.show", Hizo::Action::"list", Hizo::Action::"versions",
+    Hizo::Action::"consumer.list", Hizo::Action::"vault.list", Hizo::Action::"policy.explain",
+    Hizo::Action::"passkey.list", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
+    Hizo::Action::"lease.list", Hizo::Action::"lease.failed.list", Hizo::Action::"keys.list",
+    Hizo::Action::"cluster.members"
+  ],
+  resource
+);
+
 @id("shipped/auditor")
 permit (
   principal in Hizo::Role::"Auditor",
@@ -180,11 +209,21 @@ permit (
   action in [
     Hizo::Action::"pipeline.create", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
     Hizo::Action::"pipeline.set", Hizo::Action::"pipeline.key", Hizo::Action::"pipeline.rotate-key",
-    Hizo::Action::"pipeline.revoke-encrypted", Hizo::Action::"pipeline.reencrypt"
+    Hizo::Action::"pipeline.revoke-encrypted", Hizo::Action::"pipeline.reencrypt", Hizo::Action::"vault.list"
   ],
   resource
 )
 when { principal in Hizo::Role::"PipelineOwner" || principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/runner-sees-pipeline")
+permit (
+  principal is Hizo::User,
+  action in [
+    Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show"
+  ],
+  resource
+)
+when { context.granted };
 
 @id("shipped/security-engineer-leases")
 permit (

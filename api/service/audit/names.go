@@ -139,7 +139,7 @@ func (q *auditRequest) principals() []string {
 			break
 		}
 	}
-	for _, w := range q.Store.WorkloadsAfter("") {
+	for _, w := range q.Store.WorkloadsAfter("", "") {
 		if all = append(all, "workload/"+w.Name); len(all) > 2*maxCandidates {
 			break
 		}
@@ -179,8 +179,8 @@ func (q *auditRequest) resourcesNear(resource string) (all []string) {
 	for _, s := range q.Store.Secrets(vault, "", "", maxCandidates) {
 		all = append(all, vault+"/"+s.Path)
 	}
-	for _, p := range q.Store.Pipelines(vault, "", maxCandidates) {
-		all = append(all, vault+"/"+p.Name)
+	for p := range q.Store.PipelinesAfter(vault, "") {
+		all = append(all, p)
 	}
 	for _, r := range q.Store.LeaseRolesAfter(vault, "") {
 		all = append(all, vault+"/"+r.Name)
@@ -218,8 +218,8 @@ func (q *auditRequest) checkPipeline(pipeline string) error {
 		Where: func(rec fsm.AuditRecord) bool { return gate.PipelineFromDetail(rec.Detail) == pipeline },
 	}
 	return q.checkInLog("pipeline", pipeline, tried, func() (all []string) {
-		for _, p := range q.Store.Pipelines("", "", maxCandidates) {
-			all = append(all, p.Vault+"/"+p.Name)
+		for p := range q.Store.PipelinesAfter("", "") {
+			all = append(all, p)
 		}
 		return all
 	})

@@ -23,7 +23,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
-	t, entity := gate.OnSystem(policy.WorkloadList), "Workload::"
+	t, entity := gate.OnIdentity(policy.WorkloadList, p), "Workload::"
 	if p.Kind == name.KindUser {
 		t, entity = gate.OnSystem(policy.UserList), "User::"
 	}
@@ -40,9 +40,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 		if pipeline, ok := res.Store.PipelineOf(p.String()); ok {
 			out.Pipelines = []string{pipeline.Vault + "/" + pipeline.Name}
 		}
-		for _, u := range res.Store.PipelineUsersOf(p.String()) {
-			out.Pipelines = append(out.Pipelines, u.Vault+"/"+u.Pipeline)
-		}
+		out.Pipelines = append(out.Pipelines, res.Store.PipelinesRunBy(p.String())...)
 		if may, _ := a.Allows(gate.OnSystem(policy.PolicyGet)); may {
 			for _, stored := range res.Store.Policies() {
 				if strings.Contains(stored.Text, entity+strconv.Quote(p.Name)) {

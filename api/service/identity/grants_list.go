@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -66,6 +67,8 @@ var describers = map[string]func(*grants, fsm.Grant){
 	"user":         (*grants).addUser,
 	"workload":     (*grants).addWorkload,
 	"roles":        (*grants).addRoles,
+	"vaultroles":   (*grants).addRoles,
+	"share":        (*grants).addShare,
 	"ssoaccount":   (*grants).addAccount,
 	"passkeys":     (*grants).addPasskeys,
 	"claimbinding": (*grants).addBinding,
@@ -77,6 +80,7 @@ var describers = map[string]func(*grants, fsm.Grant){
 	"upstream":    toReview("upstream", "brokers send a credential to its server", "hizo upstream show NAME"),
 	"rotation":    toReview("rotation", "new values are sent to its target", "hizo rotation status NAME"),
 	"leaserole":   toReview("lease-role", "an admin credential is sent to its server", "hizo lease role show NAME"),
+	"delegation":  toReview("delegation", "the vault's rotations and leases reach its allowlist", "hizo vault list"),
 	"sink":        toReview("sink", "audit records are sent to it", "hizo audit sink status NAME"),
 	"sinkchange":  toReview("sink-change", "changes where audit records go", "hizo audit sink cancel NAME"),
 	"sso":         toReview("sso", "the provider's accounts log in as users", "hizo auth sso show"),
@@ -175,11 +179,31 @@ func (l *grants) addWorkload(g fsm.Grant) {
 }
 
 func (l *grants) addRoles(g fsm.Grant) {
-	for _, b := range l.store.Roles(g.Name) {
-		if user := strings.TrimPrefix(b.Principal, "user/"); l.isAuthor(b.By) && !l.isAuthor(b.Principal) {
-			l.review("role/"+b.Role+"/"+user, b.Principal+" has the role "+b.Role, "hizo role revoke "+b.Role+" "+user)
-		}
+	bindings := l.store.Roles(g.Name)
+	if vault, principal, _ := strings.Cut(g.Name, "/"); g.Kind == "vaultroles" {
+		bindings = l.store.VaultRoles(vault, principal)
 	}
+	for _, b := range bindings {
+		if !l.isAuthor(b.By) || l.isAuthor(b.Principal) {
+			continue
+		}
+		holder := strings.TrimPrefix(b.Principal, "user/")
+		grant, command := "role/"+b.Role+"/"+holder, "hizo role revoke "+b.Role+" "+holder
+		if b.Vault != "" {
+			grant, command = grant+"@"+b.Vault, command+" --vault "+b.Vault
+		}
+		if b.Path != "" {
+			grant, command = grant+"/"+b.Path, command+" --path "+b.Path
+		}
+		l.review(grant, b.Principal+" has the "+describeRole(&b), command)
+	}
+}
+
+func (l *grants) addShare(g fsm.Grant) {
+	s := g.Object.(*fsm.Share)
+	what := grant.SharedResource(s.ShareName)
+	l.review("share/"+strings.TrimSuffix(g.Name, "/"), "the jobs of the vault "+s.With+" can use "+what,
+		"hizo vault share remove "+what+" --with "+s.With)
 }
 
 func (l *grants) addPipelineUser(g fsm.Grant) {

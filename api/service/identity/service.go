@@ -6,6 +6,7 @@ package identity
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -96,6 +97,7 @@ func identityToProto(store *fsm.Store, p name.Principal) *hizov1.Identity {
 	for _, b := range store.Roles(p.String()) {
 		out.Roles = append(out.Roles, b.Role)
 	}
+	out.VaultRoles = account.RolesToProto(store.AllVaultRoles(p.String()))
 	return out
 }
 
@@ -114,19 +116,17 @@ func (s *Service) ListUsers(
 	})
 }
 
-// ListWorkloads lists the workloads.
+// ListWorkloads lists the workloads of a vault, or of all vaults of the caller.
 func (s *Service) ListWorkloads(
 	ctx context.Context, req *hizov1.ListIdentitiesRequest,
 ) (*hizov1.ListIdentitiesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)},
-	}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.WorkloadsAfter(req.GetAfter()),
-			func(w fsm.Workload) *hizov1.Identity {
+	return request.ListInVaults(ctx, s.gate, policy.WorkloadList, req.GetVault(), req.GetAfter(),
+		(*fsm.Store).WorkloadsAfter, func(res *gate.Result, list iter.Seq2[string, fsm.Workload]) *hizov1.ListIdentitiesResponse {
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list, func(w fsm.Workload) *hizov1.Identity {
 				return identityToProto(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
 			})
-		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
-	})
+			return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}
+		})
 }
 
 // DisableUser disables or enables a user. Disabling revokes all of the user's tokens, certificates
@@ -302,81 +302,6 @@ func parsePrincipal(n string) (name.Principal, error) {
 	return name.ParsePrincipal(n)
 }
 
-// GrantRole grants a role to a user.
-func (s *Service) GrantRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
-	return s.changeRole(ctx, policy.RoleGrant, req, func(a *gate.Attempt, who string) (fsm.Body, error) {
-		b := fsm.RoleBinding{Role: req.GetRole(), Principal: who, By: a.Caller.Name, Created: a.Now}
-		var err error
-		b.MAC, err = a.MAC(b)
-		return &b, err
-	})
-}
-
-// RevokeRole revokes a user's role.
-func (s *Service) RevokeRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
-	return s.changeRole(ctx, policy.RoleRevoke, req, func(_ *gate.Attempt, who string) (fsm.Body, error) {
-		return &fsm.RoleRevoke{Role: req.GetRole(), Principal: who}, nil
-	})
-}
-
-func (s *Service) changeRole(
-	ctx context.Context, action policy.Action, req *hizov1.RoleRequest,
-	body func(*gate.Attempt, string) (fsm.Body, error),
-) (*hizov1.RoleResponse, error) {
-	p, err := parsePrincipal(req.GetName())
-	if err != nil {
-		return nil, err
-	}
-	if !policy.IsRole(req.GetRole()) {
-		return nil, apierror.Invalid("role", "unknown role; the roles are %s",
-			strings.Join(policy.Roles(), ", "))
-	}
-	if !policy.CanHold(p.Kind) {
-		return nil, apierror.Invalid("name", "only users hold roles: grant a workload its references by a policy")
-	}
-	t := gate.Subject{
-		Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole(),
-	}
-	call := &gate.Call{
-		Mutation: req, Subjects: []gate.Subject{t},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			// This rule is hard-coded, so that a policy mistake cannot change who may grant roles.
-			if !policy.CanGrant(a.Caller.Roles, req.GetRole()) {
-				return nil, gate.Deny("only the role %s can grant and revoke roles", policy.SecurityEngineer)
-			}
-			return body(a, p.String())
-		},
-	}
-	call.Prepare = objectIfExists(call, p, t.Detail+" of "+t.Name)
-	res, err := s.gate.Do(ctx, call)
-	if err != nil {
-		return nil, err
-	}
-	out := &hizov1.RoleResponse{}
-	for _, b := range res.Store.Roles(p.String()) {
-		out.Roles = append(out.Roles, b.Role)
-	}
-	return out, nil
-}
-
-// ListRoles lists who holds which role.
-func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)},
-	}, func(res *gate.Result) (*hizov1.ListRolesResponse, error) {
-		bindings := request.SortedAfter(res.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string {
-			return b.Role + " " + b.Principal
-		})
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), bindings,
-			func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
-				return &hizov1.ListRolesResponse_Binding{
-					Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000,
-				}
-			})
-		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, nil
-	})
-}
-
 // CreateWorkload creates a machine identity. Policies and pipelines determine which values it can
 // inject.
 func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkloadRequest) (*hizov1.Identity, error) {
@@ -388,8 +313,11 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 		Mutation: req,
 		Subjects: []gate.Subject{gate.OnIdentity(policy.WorkloadCreate, p)},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			_, err := a.FindVault(p.Vault())
+			if err != nil {
+				return nil, err
+			}
 			w := fsm.Workload{Name: p.Name, Created: a.Now}
-			var err error
 			w.MAC, err = a.MAC(w)
 			return &fsm.WorkloadPut{Workload: w}, err
 		},

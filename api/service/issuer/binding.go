@@ -2,6 +2,7 @@ package issuer
 
 import (
 	"context"
+	"iter"
 	"maps"
 	"regexp"
 	"slices"
@@ -40,7 +41,8 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 	if _, err := name.Issuer(in.GetIssuer()); err != nil {
 		return nil, err
 	}
-	if _, err := name.Workload(in.GetWorkload()); err != nil {
+	workload, err := request.ParseOwnWorkload(name.VaultOf(in.GetName()), in.GetWorkload())
+	if err != nil {
 		return nil, err
 	}
 	if in.GetMaxTtlSeconds() == 0 {
@@ -58,7 +60,7 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 		return nil, err
 	}
 	record := fsm.ClaimBinding{
-		Name: in.GetName(), Issuer: in.GetIssuer(), Workload: in.GetWorkload(), Match: match,
+		Name: in.GetName(), Issuer: in.GetIssuer(), Workload: workload.Name, Match: match,
 		Condition: in.GetCondition(), Carry: in.GetCarry(), MaxTTL: ttl.Milliseconds(),
 	}
 	if len(match) == 0 && record.Condition == "" {
@@ -239,21 +241,19 @@ func claimsToProto(in []fsm.Claim) []*hizov1.Claim {
 	return out
 }
 
-// ListBindings lists the bindings by name.
+// ListBindings lists the bindings of a vault, or of all vaults of the caller.
 func (s *Service) ListBindings(
 	ctx context.Context, req *hizov1.ListBindingsRequest,
 ) (*hizov1.ListBindingsResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)},
-	}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
-			res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
+	return request.ListInVaults(ctx, s.gate, policy.BindingList, req.GetVault(), req.GetAfter(),
+		(*fsm.Store).ClaimBindingsAfter, func(_ *gate.Result, list iter.Seq2[string, fsm.ClaimBinding]) *hizov1.ListBindingsResponse {
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list, func(b fsm.ClaimBinding) *hizov1.Binding {
 				one := bindingToProto(b)
 				one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full condition
 				return one
 			})
-		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil
-	})
+			return &hizov1.ListBindingsResponse{Bindings: items, Next: next}
+		})
 }
 
 // GetBinding returns one binding.

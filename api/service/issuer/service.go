@@ -133,7 +133,7 @@ func (s *Service) ListIssuers(
 	ctx context.Context, req *hizov1.ListIssuersRequest,
 ) (*hizov1.ListIssuersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)},
+		Subjects: []gate.Subject{gate.OnVault(policy.IssuerList, "")}, // every team needs them for its bindings
 	}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()),
 			func(i fsm.Issuer) *hizov1.Issuer {
@@ -150,8 +150,10 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 	if _, err := name.Issuer(req.GetName()); err != nil {
 		return nil, err
 	}
+	t := request.OnIssuer(policy.IssuerGet, req.GetName())
+	t.Resource = policy.AnyVault()
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{request.OnIssuer(policy.IssuerGet, req.GetName())},
+		Subjects: []gate.Subject{t},
 	}, func(res *gate.Result) (*hizov1.Issuer, error) {
 		i, ok := res.Store.Issuer(req.GetName())
 		if !ok {

@@ -180,8 +180,7 @@ func (s *Service) ListRoles(
 	if _, err := name.Vault(req.GetVault()); err != nil {
 		return nil, err
 	}
-	t := gate.OnSystem(policy.LeaseRoleList)
-	t.Name = req.GetVault()
+	t := gate.OnVault(policy.LeaseRoleList, req.GetVault())
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
 		func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
 			roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())

@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -77,34 +79,56 @@ func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) 
 	if wants("identity") && s.may(policy.UserList) {
 		lists = append(lists, nameList{"identity", "user/", cursorsOf(s.Store.UsersAfter)})
 	}
-	if wants("identity") && s.may(policy.WorkloadList) {
-		lists = append(lists, nameList{"identity", "workload/", cursorsOf(s.Store.WorkloadsAfter)})
+	if wants("identity") {
+		workloads := s.vaults(policy.WorkloadList)
+		lists = append(lists, nameList{"identity", "workload/", cursorsOf(func(after string) iter.Seq2[string, fsm.Workload] {
+			return gate.InVaults(workloads, after, s.Store.WorkloadsAfter)
+		})})
 	}
-	if wants("pipeline") && s.may(policy.PipelineList) {
+	if wants("pipeline") {
 		lists = append(lists, nameList{"pipeline", "", cursorsOf(s.pipelinesAfter)})
 	}
 	if !wants("secret") {
 		return lists, nil
 	}
-	for _, v := range s.Store.Vaults() {
+	for _, vault := range s.reachableVaults() {
 		switch {
-		case s.mayDo(gate.Subject{Action: policy.List, Resource: policy.Vault(v.Name), Name: v.Name}):
+		case s.mayDo(gate.OnVault(policy.List, vault)):
 			lists = append(lists,
-				nameList{"secret", v.Name + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
-					read := func(after string) []fsm.Secret { return s.Store.Secrets(v.Name, "", after, scanBatch) }
+				nameList{"secret", vault + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
+					read := func(after string) []fsm.Secret { return s.Store.Secrets(vault, "", after, scanBatch) }
 					return inBatches(after, read, func(sec fsm.Secret) string { return sec.Path })
 				})})
-		case len(closed) < findPage && s.may(policy.VaultList):
-			closed = append(closed, v.Name)
+		case len(closed) < findPage && s.mayDo(gate.OnVault(policy.VaultList, vault)):
+			closed = append(closed, vault)
 		}
 	}
 	slices.SortFunc(lists, func(a, b nameList) int { return strings.Compare(a.cursor(), b.cursor()) })
 	return lists, closed
 }
 
+// reachableVaults returns the vaults whose secrets the caller might be allowed to list.
+func (s *callerView) reachableVaults() (names []string) {
+	vaults := s.vaults(policy.VaultList)
+	if home := s.Caller.Principal.Vault(); home != "" {
+		vaults = vaults.With(home)
+		for _, share := range s.Store.SharesReceived(home) {
+			vaults = vaults.With(share.Vault)
+		}
+	}
+	if !vaults.Has("") {
+		return vaults
+	}
+	for name := range s.Store.VaultsAfter("") {
+		names = append(names, name)
+	}
+	return names
+}
+
 func (s *callerView) pipelinesAfter(after string) iter.Seq2[string, fsm.Pipeline] {
-	read := func(after string) []fsm.Pipeline { return s.Store.Pipelines("", after, scanBatch) }
-	return inBatches(after, read, func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
+	list, err := grant.VisiblePipelines(s.Attempt, "", after)
+	s.err = cmp.Or(s.err, err)
+	return list
 }
 
 // inBatches turns a function that reads one batch at a time into an iterator.

@@ -3,6 +3,7 @@
 package overview
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 
@@ -61,6 +62,13 @@ func (s *callerView) mayDo(t gate.Subject) bool {
 }
 
 func (s *callerView) may(action policy.Action) bool { return s.mayDo(gate.OnSystem(action)) }
+
+// vaults returns the vaults in which the caller may perform an action.
+func (s *callerView) vaults(action policy.Action) gate.Vaults {
+	vaults, err := s.Vaults(action)
+	s.err = cmp.Or(s.err, err)
+	return vaults
+}
 
 // readVisible audits one call, and builds its response from the parts of the state that the caller
 // may see.

@@ -39,7 +39,7 @@ func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (
 	if err != nil {
 		return nil, err
 	}
-	call := &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, n, "check")}}
+	call := showCall(n, "check")
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.CheckPipelineResponse, error) {
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
@@ -78,7 +78,7 @@ type pipelineCheck struct {
 	run      *gate.Run
 	expander *grant.FieldExpander
 	runners  []string         // principals that may run the pipeline, including disabled ones
-	requests []policy.Request // one policy request per enabled principal in runners
+	enabled  []*gate.Caller   // the enabled principals in runners
 	brokered []name.Reference // secrets used by the pipeline's upstreams
 	decided  map[policy.Resource]*checkedVariable
 	out      *hizov1.CheckPipelineResponse
@@ -96,11 +96,12 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 		run: run, expander: grant.NewFieldExpander(run),
 	}
 	for _, runner := range c.runners {
-		switch q, enabled, err := a.PolicyRequestFor(runner); {
+		principal, _ := name.ParseGrantee(runner)
+		switch who, enabled, err := a.Lookup(principal); {
 		case err != nil:
 			return nil, err
 		case enabled:
-			c.requests, c.out.Runners = append(c.requests, q), append(c.out.Runners, runner)
+			c.enabled, c.out.Runners = append(c.enabled, who), append(c.out.Runners, runner)
 		default:
 			c.out.Warnings = append(c.out.Warnings, runner+" is disabled and can't log in: ask a SecurityEngineer why")
 		}
@@ -131,11 +132,14 @@ func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.
 // for every principal that runs the pipeline, regardless of login method.
 func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
 	var rejected, forbids, maybe []string
-	for _, q := range c.requests {
-		q.Action, q.Resource, q.Granted = action, on, true
+	for _, who := range c.enabled {
+		q, err := c.RequestOf(who, c.run.Pipeline.Vault, &gate.Subject{Action: action, Resource: on, Granted: true})
+		if err != nil {
+			return &checkedVariable{Verdict: verdictDenied, Why: apierror.From(err).Message}
+		}
 		reach := c.policies.Reach(q)
 		if maybe = append(maybe, reach.MaybeForbids...); !reach.Possible() {
-			rejected, forbids = append(rejected, q.Principal.String()), append(forbids, reach.Forbids...)
+			rejected, forbids = append(rejected, who.Name), append(forbids, reach.Forbids...)
 		}
 	}
 	list := func(names []string) string { return request.Truncate(strings.Join(names, ", "), 200) }
@@ -161,13 +165,19 @@ func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
 		return c.checkEncrypted(v)
 	}
 	for _, text := range name.References(v.Reference) {
-		check := c.checkSecret
+		kind, check := "secret", c.checkSecret
 		if name.IsLeaseReference(text) {
-			check = c.checkLease
+			kind, check = "lease", c.checkLease
 		} else if name.IsConnectReference(text) {
-			check = c.checkConnect
+			kind, check = "connect", c.checkConnect
 		}
-		if err := check(grant.DisplayName(v.Name), text); err != nil {
+		if err := grant.CheckShared(c.Attempt, text, c.run.Pipeline.Vault); gate.IsDenial(err) {
+			c.out.Variables = append(c.out.Variables, &checkedVariable{
+				Name: v.Name, Kind: kind, Source: text, Verdict: verdictDenied, Why: err.Error(),
+			})
+		} else if err != nil {
+			return err
+		} else if err := check(grant.DisplayName(v.Name), text); err != nil {
 			return err
 		}
 	}
@@ -302,17 +312,19 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 }
 
 // consumers returns the clients that have reported using one of the pipeline's secrets. It includes
-// only clients of principals that run the pipeline.
+// only runs of this pipeline.
 func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
 	seen := map[name.Resource]bool{}
 	for _, ref := range append(grant.SecretReferences(c.run), c.brokered...) {
-		if seen[ref.Resource] {
+		shared, _ := c.IsShared(policy.Secret(ref.Vault, ref.Path), c.run.Pipeline.Vault)
+		if seen[ref.Resource] || !shared {
 			continue
 		}
 		seen[ref.Resource] = true
 		head, _ := c.Store.Secret(ref.Vault, ref.Path)
 		for _, u := range c.Store.Consumers(ref.Vault, ref.Path) {
-			if slices.Contains(c.runners, u.Principal) {
+			// A user can also run the pipelines of other teams.
+			if slices.Contains(c.run.Pipeline.Identities, u.Principal) || u.Requester != nil && u.Requester.Pipeline == c.run.Name {
 				list = append(list, &hizov1.CheckPipelineResponse_Consumer{
 					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version,
 					Current:  head.Current,

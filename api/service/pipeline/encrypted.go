@@ -3,8 +3,6 @@ package pipeline
 import (
 	"context"
 	"encoding/hex"
-	"math"
-	"slices"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/encryptedvar"
@@ -73,39 +71,36 @@ func (s *Service) newReencryption(req *hizov1.ReencryptRequest) (*reencryption, 
 	return re, nil
 }
 
-// prepare finds the pipeline. If the request does not name a pipeline, prepare searches by key id,
-// but only for callers who may see all pipelines.
+// prepare finds the pipeline. If the request does not name one, prepare searches the caller's vaults
+// by key id.
 func (re *reencryption) prepare(a *gate.Attempt) error {
 	where := re.named
-	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) ||
-		slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
-		for _, p := range a.Store.Pipelines("", "", math.MaxInt) {
+	if where == (name.PipelineName{}) {
+		vaults, err := a.Vaults(policy.PipelineReencrypt)
+		if err != nil {
+			return err
+		}
+		for _, p := range gate.InVaults(vaults, "", a.Store.PipelinesAfter) {
 			if _, ok := p.Key(re.encrypted[0].KeyID[:]); ok {
 				where = name.PipelineName{Vault: p.Vault, Name: p.Name}
 				break
 			}
 		}
 	}
-	re.exists = false
-	if where != (name.PipelineName{}) {
-		var err error
-		if re.pipeline, re.exists, err = a.FindPipeline(where); err != nil {
-			return err
-		}
-	}
 	a.Subjects = nil
 	for _, item := range re.items {
 		t := request.OnPipeline(policy.PipelineReencrypt, where,
 			auditquery.EncryptedVariableDetail(item.GetVariable(), item.GetEncrypted()))
-		if !re.exists {
-			t.Resource, t.Name = policy.System(), ""
-			if re.named != (name.PipelineName{}) {
-				t.Name = re.named.String()
-			}
+		if where == (name.PipelineName{}) {
+			t.Resource, t.Name = policy.AnyVault(), ""
 		}
 		a.Subjects = append(a.Subjects, t)
 	}
-	return nil
+	var err error
+	if re.exists = false; where != (name.PipelineName{}) {
+		re.pipeline, re.exists, err = a.FindPipeline(where)
+	}
+	return err
 }
 
 func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
@@ -114,7 +109,7 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 	case !re.exists && re.named != (name.PipelineName{}):
 		return nil, request.PipelineNotFound(re.named)
 	case !re.exists:
-		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: encrypt the value again",
+		return nil, apierror.NotFound("no pipeline in your vaults has the key %x: encrypt the value again",
 			re.encrypted[0].KeyID)
 	}
 	current := &p.Keys[len(p.Keys)-1]

@@ -55,7 +55,7 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	if err != nil {
 		return nil, err
 	}
-	add, err := parseIdentities(req.GetIdentities())
+	add, err := parseIdentities(p.Vault, req.GetIdentities())
 	if err != nil {
 		return nil, err
 	}
@@ -104,19 +104,18 @@ func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	return nil
 }
 
-// parseIdentities parses names such as "train" and "workload/train", and returns them sorted.
-func parseIdentities(given []string) ([]string, error) {
+// parseIdentities parses the names of workloads in a vault, and returns their principals, sorted.
+func parseIdentities(vault string, given []string) ([]string, error) {
 	if len(given) > fsm.MaxPipelineIdentities {
 		return nil, apierror.Invalid("identities", "at most %d identities run one pipeline", fsm.MaxPipelineIdentities)
 	}
 	var out []string
 	for _, n := range given {
-		if strings.HasPrefix(n, "user/") {
+		if vault != "user" && strings.HasPrefix(n, "user/") {
 			return nil, apierror.Invalid("identities",
 				"this takes workloads: for people, use `hizo pipeline allow` and `hizo pipeline disallow`")
 		}
-		n = strings.TrimPrefix(n, "workload/")
-		p, err := request.ParseWorkload(n)
+		p, err := request.ParseOwnWorkload(vault, n)
 		if err != nil {
 			return nil, err
 		}
@@ -155,8 +154,13 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 	return s.gate.Do(ctx, &gate.Call{
 		Mutation: c.request,
 		Prepare: func(a *gate.Attempt) (err error) {
-			if have, exists, err = a.FindPipeline(c.name); err != nil {
-				return err
+			// The subjects appear in a denial, so they depend on the pipeline only for callers who
+			// may see it.
+			have, exists = fsm.Pipeline{}, false
+			if s.gate.Allows(a, request.OnPipeline(policy.PipelineShow, c.name, "")) {
+				if have, exists, err = a.FindPipeline(c.name); err != nil {
+					return err
+				}
 			}
 			a.Subjects, err = c.subjects(&have)
 			return err
@@ -184,11 +188,11 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	if err != nil {
 		return nil, err
 	}
-	add, err := parseIdentities(req.GetAdd())
+	add, err := parseIdentities(p.Vault, req.GetAdd())
 	if err != nil {
 		return nil, err
 	}
-	remove, err := parseIdentities(req.GetRemove())
+	remove, err := parseIdentities(p.Vault, req.GetRemove())
 	if err != nil {
 		return nil, err
 	}
@@ -270,15 +274,23 @@ func (s *Service) DeletePipeline(
 	return &hizov1.DeletePipelineResponse{}, nil
 }
 
+// showCall returns the call that reads a pipeline. The users who run the pipeline may do that too.
+func showCall(p name.PipelineName, detail string) *gate.Call {
+	return &gate.Call{Prepare: func(a *gate.Attempt) (err error) {
+		t := request.OnPipeline(policy.PipelineShow, p, detail)
+		t.Granted, err = a.MayRun(p)
+		a.Subjects = []gate.Subject{t}
+		return err
+	}}
+}
+
 // GetPipeline describes a pipeline.
 func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")},
-	}, func(res *gate.Result) (*hizov1.Pipeline, error) {
+	return gate.Read(ctx, s.gate, showCall(p, ""), func(res *gate.Result) (*hizov1.Pipeline, error) {
 		out, err := loadPipeline(res, p)
 		if err == nil {
 			out.RevokedVariables = uint32(len(res.Store.EncryptedVariableRevocations(p.Vault, p.Name)))
@@ -287,15 +299,13 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 	})
 }
 
-// ListPipelines lists pipelines.
+// ListPipelines lists the pipelines in the caller's vaults, and those that the caller may run.
 func (s *Service) ListPipelines(
 	ctx context.Context, req *hizov1.ListPipelinesRequest,
 ) (*hizov1.ListPipelinesResponse, error) {
-	vault := req.GetVault()
-	if vault != "" {
-		if _, err := name.Vault(vault); err != nil {
-			return nil, err
-		}
+	t, err := request.OnVaults(policy.PipelineList, req.GetVault())
+	if err != nil {
+		return nil, err
 	}
 	limit, err := s.limits.PageSize(req.GetLimit())
 	if err != nil {
@@ -304,22 +314,28 @@ func (s *Service) ListPipelines(
 	if len(req.GetAfter()) > name.MaxVault+1+name.MaxPipeline {
 		return nil, apierror.Invalid("after", "no pipeline has so long a name")
 	}
-	t := gate.Subject{Action: policy.PipelineList, Resource: policy.System(), Name: vault}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
-		func(res *gate.Result) (*hizov1.ListPipelinesResponse, error) {
-			found := res.Store.Pipelines(vault, req.GetAfter(), limit+1)
-			list := request.SortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string {
-				return p.Vault + "/" + p.Name
-			})
-			items, next := request.FillPage(s.limits.NewPage(limit), list,
-				func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
-					return &hizov1.ListPipelinesResponse_Item{
-						Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)),
-						Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
-					}
-				})
-			return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
+	call := &gate.Call{Prepare: func(a *gate.Attempt) error {
+		a.Subjects = []gate.Subject{t}
+		a.Subjects[0].Granted = len(grant.RunnablePipelines(a, req.GetVault())) > 0
+		return nil
+	}}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.ListPipelinesResponse, error) {
+		a, err := s.gate.Recheck(ctx, res, call)
+		if err != nil {
+			return nil, err
+		}
+		list, err := grant.VisiblePipelines(a, req.GetVault(), req.GetAfter())
+		if err != nil {
+			return nil, err
+		}
+		items, next := request.FillPage(s.limits.NewPage(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
+			return &hizov1.ListPipelinesResponse_Item{
+				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)),
+				Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
+			}
 		})
+		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
+	})
 }
 
 // loadPipeline returns the current state of a pipeline.

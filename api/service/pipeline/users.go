@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetUsers grants or revokes users' permission to run a pipeline with their own login.
+// SetUsers grants or revokes the permission of users and groups to run a pipeline with their own login.
 func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -28,9 +28,12 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		if strings.HasPrefix(text, "workload/") {
 			return nil, apierror.Invalid("users", "this takes people: for workloads, use `hizo pipeline identity`")
 		}
-		u, err := name.ParsePrincipal("user/" + strings.TrimPrefix(text, "user/"))
+		u, err := name.ParseGrantee(text)
 		if err != nil {
 			return nil, err
+		}
+		if u.Kind == name.KindNode {
+			return nil, apierror.Invalid("users", "this takes user/NAME or group/NAME")
 		}
 		detail := "may be run by "
 		if req.GetRemove() {
@@ -52,7 +55,7 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 			for _, u := range users {
 				// Reject an unknown user on removal too. Otherwise a typo would look like a
 				// successful revocation.
-				if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
+				if have, ok := a.Store.User(u.Name); u.Kind == name.KindUser && (!ok || have.Disabled && !body.Remove) {
 					return nil, apierror.NotFound(
 						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
 				}

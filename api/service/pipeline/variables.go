@@ -190,6 +190,9 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 		}
 	}
 	for i, v := range req.GetSet() { // i is also the variable's index in the result of variableSubjects
+		if err := checkShared(attempt, next.Vault, v.GetReference()); err != nil {
+			return gate.ForSubject(err, i)
+		}
 		if v.GetEncrypted() == "" {
 			continue
 		}
@@ -224,5 +227,19 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 			"a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=encrypted), or use references", fsm.MaxPipelineEncrypted)
 	}
 	slices.SortFunc(next.Variables, func(a, b fsm.PipelineVariable) int { return strings.Compare(a.Name, b.Name) })
+	return nil
+}
+
+// checkShared denies a variable's references to other vaults, unless those vaults share them.
+func checkShared(a *gate.Attempt, vault, text string) error {
+	for _, ref := range name.References(text) {
+		if name.IsAllFields(ref) && grant.ResourceOf(ref).Vault() != vault {
+			return gate.Deny("#* would let another vault choose this pipeline's variables: name each field of %s",
+				strings.Split(ref, "#")[0])
+		}
+		if err := grant.CheckShared(a, ref, vault); err != nil {
+			return err
+		}
+	}
 	return nil
 }

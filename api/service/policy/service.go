@@ -179,10 +179,21 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	}
 	t := gate.OnIdentity(policy.PolicyExplain, p)
 	t.Detail = req.GetAction() + " " + req.GetResource()
+	prepare := func(a *gate.Attempt) error {
+		a.Subjects = []gate.Subject{t}
+		// A user belongs to no vault, so a team may ask about any user's access to its own vault.
+		// The pipeline must be in that vault too, or the explanation would describe it.
+		vault := asked.Resource.Vault()
+		if p.Kind == name.KindUser && p != a.Caller.Principal && vault != "" &&
+			(req.GetPipeline() == "" || name.VaultOf(req.GetPipeline()) == vault) {
+			a.Subjects[0].Resource = policy.Vault(vault)
+		}
+		return nil
+	}
 	var e gate.Explanation
 	var looks bool // whether this call decrypts the secret to check that the requested field exists
 	res, err := s.gate.Do(ctx,
-		&gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
+		&gate.Call{Prepare: prepare, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
 			if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
 				u, _, err := grant.FindUpstream(a, n)
 				if err != nil {
@@ -291,7 +302,8 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 		return policy.System(), nil
 	}
 	switch action {
-	case policy.List, policy.VaultCreate, policy.VaultRotateKey:
+	case policy.List, policy.VaultCreate, policy.VaultRotateKey, policy.VaultDelegate, policy.ShareAdd,
+		policy.ShareRemove, policy.ShareList:
 		_, err := name.Vault(text)
 		return policy.Vault(text), err
 	case policy.Reveal, policy.Inject, policy.Put, policy.Versions, policy.Delete, policy.Undelete, policy.Destroy:
@@ -313,7 +325,7 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 			return policy.Resource{}, apierror.Invalid("resource", "unknown role; the roles are %s",
 				strings.Join(policy.Roles(), ", "))
 		}
-		return policy.Role(text), nil
+		return policy.Role(text, ""), nil
 	}
 	p, err := name.ParsePrincipal(text)
 	if err != nil {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
+	"maps"
 	"slices"
 	"strings"
 
@@ -23,8 +23,8 @@ import (
 // unnamedDraft is the default name of a draft policy, used if the request does not name the draft.
 const unnamedDraft = "draft"
 
-// Who lists the principals that can access a secret's value. It requires the cluster-wide
-// policy.explain permission.
+// Who lists the principals that can access a secret's value. It requires the policy.explain
+// permission in the secret's vault. The jobs of other teams appear only as the share that they use.
 func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.WhoCanResponse, error) {
 	resource, field, _ := strings.Cut(strings.TrimPrefix(req.GetResource(), name.Scheme), "#")
 	of, err := name.ParseResource(resource)
@@ -32,17 +32,20 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		return nil, err
 	}
 	if !slices.Contains([]policy.Action{
-		"", policy.Reveal, policy.Inject, policy.Connect,
+		"", policy.Reveal, policy.Inject, policy.Connect, policy.Put,
 	}, policy.Action(req.GetAction())) {
 		return nil, apierror.Invalid("action",
-			"the actions that give a value are reveal, inject and connect: name one of them, or none")
+			"the actions are reveal, inject, connect and put: name one of them, or none")
 	}
 	if len(req.GetDraftText()) > s.limits.Policy {
 		return nil, apierror.Invalid("draft_text", "a policy has at most %d bytes: split it", s.limits.Policy)
 	}
 	call := &gate.Call{Subjects: []gate.Subject{
-		{Action: policy.PolicyExplain, Resource: policy.System(), Name: resource, Detail: "who can get it"},
+		{Action: policy.PolicyExplain, Resource: policy.Vault(of.Vault), Name: resource, Detail: "who can get it"},
 	}}
+	if req.GetDraftName()+req.GetDraftText() != "" { // policies are cluster-wide
+		call.Subjects[0].Resource = policy.System()
+	}
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.WhoCanResponse, error) {
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
@@ -59,20 +62,24 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		if err != nil {
 			return nil, err
 		}
-		var paths []*hizov1.AccessPath
-		routes := routesTo(a.Store, of, field)
-		for _, principal := range allPrincipals(a.Store) {
-			q, enabled, err := a.PolicyRequestFor(principal)
-			if err := cmp.Or(err, ctx.Err()); err != nil {
+		visible, err := a.Vaults(policy.PolicyExplain)
+		if err != nil {
+			return nil, err
+		}
+		w := whoQuery{Attempt: a, of: of, asked: policy.Action(req.GetAction())}
+		paths := w.findShares(field, visible)
+		w.findRoutes(field)
+		for _, principal := range w.candidates() {
+			who, enabled, err := a.Lookup(principal)
+			if err := cmp.Or(err, ctx.Err(), w.err); err != nil {
 				return nil, err
 			}
 			if !enabled {
 				continue
 			}
-			q.Resource, q.Action = policy.Secret(of.Vault, of.Path), policy.Action(req.GetAction())
-			own := pathsOf(now, q, routes)
+			own := w.pathsOf(now, who)
 			if draft != nil {
-				own = comparePaths(own, pathsOf(draft, q, routes), draftName)
+				own = comparePaths(own, w.pathsOf(draft, who), draftName)
 			}
 			paths = append(paths, own...)
 		}
@@ -80,7 +87,7 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		out.Paths, out.Omitted = request.MostUrgent(s.limits, paths, func(p *hizov1.AccessPath) bool {
 			return p.Change != ""
 		})
-		return out, nil
+		return out, w.err
 	})
 }
 
@@ -147,12 +154,61 @@ func policiesExcept(store *fsm.Store, n string) (sources []policy.Source) {
 	return sources
 }
 
-func allPrincipals(store *fsm.Store) (principals []string) {
-	for _, u := range store.UsersAfter("") {
-		principals = append(principals, "user/"+u.Name)
+// whoQuery holds the state of one Who call.
+type whoQuery struct {
+	*gate.Attempt
+	of     name.Resource
+	asked  policy.Action // if set, the only action to consider
+	vaults gate.Vaults   // the vaults whose jobs might get the secret, and that the caller may see
+	routes []accessRoute
+	err    error
+}
+
+// findShares sets w.vaults. It returns a path for each share that leads to the secret.
+func (w *whoQuery) findShares(field string, visible gate.Vaults) (paths []*hizov1.AccessPath) {
+	w.vaults = gate.Vaults{w.of.Vault}
+	upstreams := grant.UpstreamsWith(w.Store, w.of, field)
+	for _, s := range w.Store.SharesGiven(w.of.Vault) {
+		action := policy.Inject
+		if s.Kind == fsm.ShareUpstream && slices.ContainsFunc(upstreams, func(u fsm.Upstream) bool { return u.Name == s.Name }) {
+			action = policy.Connect
+		} else if s.Kind != fsm.ShareVault && (s.Kind != fsm.ShareSecret || s.Name != w.of.Path) {
+			continue
+		}
+		if visible.Has(s.With) {
+			w.vaults = w.vaults.With(s.With)
+		}
+		if shared := grant.SharedResource(s.ShareName); w.asked == "" || w.asked == action ||
+			w.asked == policy.Connect && s.Kind == fsm.ShareVault && len(upstreams) > 0 {
+			paths = append(paths, &hizov1.AccessPath{
+				Principal: "vault/" + s.With, Action: string(cmp.Or(w.asked, action)), Kind: "share", Name: s.With,
+				References: []string{shared}, RevokeCommand: "hizo vault share remove " + shared + " --with " + s.With,
+			})
+		}
 	}
-	for _, w := range store.WorkloadsAfter("") {
-		principals = append(principals, "workload/"+w.Name)
+	return paths
+}
+
+// candidates returns all users, and the workloads and groups that might have access.
+func (w *whoQuery) candidates() (principals []name.Principal) {
+	for n := range w.Store.UsersAfter("") {
+		principals = append(principals, name.Principal{Kind: name.KindUser, Name: n})
+	}
+	for n := range gate.InVaults(w.vaults, "", w.Store.WorkloadsAfter) {
+		principals = append(principals, name.Principal{Kind: name.KindWorkload, Name: n})
+	}
+	var grantees []string
+	for _, b := range w.Store.VaultBindings(w.of.Vault) {
+		grantees = append(grantees, b.Principal)
+	}
+	for _, route := range w.routes {
+		grantees = slices.AppendSeq(grantees, maps.Keys(route.grants))
+	}
+	slices.Sort(grantees)
+	for _, grantee := range slices.Compact(grantees) {
+		if p, _ := name.ParseGrantee(grantee); p.Kind == name.KindGroup {
+			principals = append(principals, p)
+		}
 	}
 	return principals
 }
@@ -167,31 +223,32 @@ type accessRoute struct {
 	grants     map[string][]*hizov1.AccessPath
 }
 
-func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
-	routes := []accessRoute{{policy.Inject, policy.Secret(of.Vault,
-		of.Path), nil, pipelinePaths(store, func(text string) bool {
+// findRoutes sets w.routes.
+func (w *whoQuery) findRoutes(field string) {
+	of := w.of
+	w.routes = []accessRoute{{policy.Inject, policy.Secret(of.Vault,
+		of.Path), nil, w.pipelinePaths(func(text string) bool {
 		ref, err := name.ParseGrant(text)
 		return err == nil && ref.Resource == of && (field == "" || ref.Field == field || ref.Field == name.AllFields)
 	})}}
-	for _, stored := range grant.UpstreamsWith(store, of, field) {
+	for _, stored := range grant.UpstreamsWith(w.Store, of, field) {
 		u := name.Upstream{Vault: stored.Vault, Name: stored.Name}
-		grants := pipelinePaths(store, func(text string) bool {
+		grants := w.pipelinePaths(func(text string) bool {
 			ref, err := name.ParseConnectReference(text)
 			return err == nil && ref.Upstream == u
 		})
-		routes = append(routes, accessRoute{
+		w.routes = append(w.routes, accessRoute{
 			policy.Connect, grant.UpstreamResource(stored), []string{name.ConnectScheme + u.String()}, grants,
 		})
 	}
-	return routes
 }
 
 // pipelinePaths returns an AccessPath for each pipeline that has a reference accepted by the
 // `matches` function. The result is keyed by the principals that run the pipelines. Principals of
 // the same pipeline share one *AccessPath.
-func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
+func (w *whoQuery) pipelinePaths(matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
-	for _, p := range store.Pipelines("", "", math.MaxInt) {
+	for _, p := range gate.InVaults(w.vaults, "", w.Store.PipelinesAfter) {
 		path := &hizov1.AccessPath{Kind: "pipeline", Name: p.Vault + "/" + p.Name}
 		for _, v := range p.Variables {
 			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool { return !matches(text) })
@@ -205,7 +262,7 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 			path.Variables, path.References = append(path.Variables, variable), append(path.References, refs...)
 		}
 		if path.References = slices.Compact(slices.Sorted(slices.Values(path.References))); len(path.References) > 0 {
-			for _, runner := range grant.Runners(store, &p) {
+			for _, runner := range grant.Runners(w.Store, &p) {
 				paths[runner] = append(paths[runner], path)
 			}
 		}
@@ -215,42 +272,60 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 
 // leavePipelineCommand returns the command that stops one principal from running a pipeline, and
 // leaves the pipeline's other users and workloads as they are.
-func leavePipelineCommand(pipeline string, p name.Principal) string {
-	if p.Kind == name.KindUser {
-		return "hizo pipeline disallow " + pipeline + " " + p.String()
+func leavePipelineCommand(pipeline string, who *gate.Caller) string {
+	if who.Principal.Kind == name.KindWorkload {
+		return "hizo pipeline identity remove " + pipeline + " " + who.Principal.Name
 	}
-	return "hizo pipeline identity remove " + pipeline + " " + p.Name
+	return "hizo pipeline disallow " + pipeline + " " + who.Name
 }
 
-// pathsOf returns the ways in which q.Principal can access a secret. If q.Action is set, it
-// considers only that action.
-func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*hizov1.AccessPath) {
-	asked := q.Action
-	reach := func(action policy.Action, granted bool) (policy.Reach, bool) {
-		q.Action, q.Granted = action, granted
-		r := set.Reach(q)
-		return r, r.Possible() && (asked == "" || asked == action)
+// rolePath returns the path that a role binding gives.
+func rolePath(b fsm.RoleBinding) *hizov1.AccessPath {
+	command := "hizo role revoke " + b.Role + " " + strings.TrimPrefix(b.Principal, "user/")
+	if b.Vault != "" {
+		command += " --vault " + b.Vault
 	}
-	add := func(p *hizov1.AccessPath, dependsOn []string) {
-		p.Principal, p.Action, p.DependsOn = q.Principal.String(), string(q.Action), request.PolicyNames(dependsOn)
+	if b.Path != "" {
+		command += " --path " + b.Path
+	}
+	return &hizov1.AccessPath{Kind: "role", Name: b.Role, RevokeCommand: command}
+}
+
+// pathsOf returns the ways in which a principal can get the secret. It includes the Writer role,
+// because a Writer can change an address to which jobs send their other values.
+func (w *whoQuery) pathsOf(set *policy.Set, who *gate.Caller) (paths []*hizov1.AccessPath) {
+	secret := policy.Secret(w.of.Vault, w.of.Path)
+	reach := func(t gate.Subject, runVault string) (policy.Reach, bool) {
+		q, err := w.RequestOf(who, runVault, &t)
+		w.err = cmp.Or(w.err, err)
+		r := set.Reach(q)
+		return r, r.Possible() && (w.asked == "" || w.asked == t.Action)
+	}
+	add := func(p *hizov1.AccessPath, action policy.Action, dependsOn []string) {
+		p.Principal, p.Action, p.DependsOn = who.Name, string(action), request.PolicyNames(dependsOn)
 		paths = append(paths, p)
 	}
-	if r, ok := reach(policy.Reveal, false); ok { // reveal always requires the SecurityEngineer role
-		add(&hizov1.AccessPath{
-			Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer +
-				" " + q.Principal.Name,
-		}, r.MaybeForbids)
+	for _, b := range slices.Concat(w.Store.Roles(who.Name), w.Store.VaultRoles(w.of.Vault, who.Name)) {
+		action := policy.Put
+		if b.Role == policy.SecurityEngineer && w.asked != policy.Put {
+			action = policy.Reveal
+		} else if b.Role != policy.SecurityEngineer && b.Role != policy.Writer || b.Path != "" && !secret.IsUnder(b.Path) {
+			continue
+		}
+		if r, ok := reach(gate.Subject{Action: action, Resource: secret}, ""); ok {
+			add(rolePath(b), action, r.MaybeForbids)
+		}
 	}
-	for _, route := range routes {
-		q.Resource = route.resource
-		for _, grant := range route.grants[q.Principal.String()] {
-			if r, ok := reach(route.action, true); ok {
+	for _, route := range w.routes {
+		for _, grant := range route.grants[who.Name] {
+			t := gate.Subject{Action: route.action, Resource: route.resource, Granted: true}
+			if r, ok := reach(t, name.VaultOf(grant.Name)); ok {
 				path := proto.CloneOf(grant)
-				path.RevokeCommand = leavePipelineCommand(path.Name, q.Principal)
-				add(path, r.MaybeForbids)
+				path.RevokeCommand = leavePipelineCommand(path.Name, who)
+				add(path, route.action, r.MaybeForbids)
 			}
 		}
-		if r, ok := reach(route.action, false); ok {
+		if r, ok := reach(gate.Subject{Action: route.action, Resource: route.resource}, ""); ok {
 			for _, n := range request.PolicyNames(slices.Concat(r.Permits, r.MaybePermits)) {
 				dependsOn := r.MaybeForbids
 				if !slices.Contains(request.PolicyNames(r.Permits), n) {
@@ -258,7 +333,7 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 				}
 				add(&hizov1.AccessPath{
 					Kind: "policy", Name: n, References: route.references, RevokeCommand: "hizo policy delete " + n,
-				}, dependsOn)
+				}, route.action, dependsOn)
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -372,22 +373,14 @@ func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 	return slices.DeleteFunc(slices.Compact(versions), func(v uint32) bool { return v == 0 })
 }
 
-// List lists rotations.
+// List lists the rotations of a vault, or of all vaults of the caller.
 func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*hizov1.ListRotationsResponse, error) {
-	t := gate.OnSystem(policy.RotationList)
-	if vault := req.GetVault(); vault != "" {
-		if _, err := name.Vault(vault); err != nil {
-			return nil, err
-		}
-		t = gate.Subject{Action: policy.RotationList, Resource: policy.Vault(vault), Name: vault}
-	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
-		func(res *gate.Result) (*hizov1.ListRotationsResponse, error) {
-			rotations := res.Store.RotationsAfter(req.GetVault(), req.GetAfter())
-			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), rotations,
+	return request.ListInVaults(ctx, s.gate, policy.RotationList, req.GetVault(), req.GetAfter(),
+		(*fsm.Store).RotationsAfter, func(res *gate.Result, list iter.Seq2[string, fsm.Rotation]) *hizov1.ListRotationsResponse {
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list,
 				func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
 			noteOmitted(ctx, items...)
-			return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, nil
+			return &hizov1.ListRotationsResponse{Rotations: items, Next: next}
 		})
 }
 

@@ -248,7 +248,7 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{
-			{Action: policy.List, Resource: policy.Vault(vault), Name: vault},
+			{Action: policy.List, Resource: policy.Folder(vault, req.GetPrefix()), Name: vault},
 		}, Reason: req.GetReason(),
 	}, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
 		if _, ok := res.Store.Vault(vault); !ok {

@@ -175,8 +175,7 @@ func (s *Service) ListUpstreams(
 	if _, err := name.Vault(req.GetVault()); err != nil {
 		return nil, err
 	}
-	t := gate.OnSystem(policy.UpstreamList)
-	t.Name = req.GetVault()
+	t := gate.OnVault(policy.UpstreamList, req.GetVault())
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
 		func(res *gate.Result) (*hizov1.ListUpstreamsResponse, error) {
 			if _, ok := res.Store.Vault(req.GetVault()); !ok {

@@ -1,4 +1,4 @@
-// Package vault implements VaultService, which creates and lists vaults, the namespaces of secrets.
+// Package vault implements VaultService, which creates, lists, delegates and shares vaults.
 // The API that is compatible with HashiCorp Vault is in api/vaultapi.
 package vault
 
@@ -66,15 +66,30 @@ func wrappedKeyToProto(k keyring.WrappedKey, now int64) fsm.WrappedKey {
 	}
 }
 
-// ListVaults lists the vaults.
+// ListVaults lists the vaults in which the caller has a role.
 func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)},
+		Subjects: []gate.Subject{gate.OnVault(policy.VaultList, "")},
 	}, func(res *gate.Result) (*hizov1.ListVaultsResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.VaultsAfter(req.GetAfter()),
-			func(v fsm.Vault) *hizov1.Vault {
-				return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
-			})
-		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, nil
+		names, err := res.Vaults(policy.VaultList, "")
+		list := res.Store.VaultsAfter(req.GetAfter())
+		if !names.Has("") {
+			var own []fsm.Vault
+			for _, n := range names {
+				v, _ := res.Store.Vault(n)
+				own = append(own, v)
+			}
+			list = request.SortedAfter(own, req.GetAfter(), func(v fsm.Vault) string { return v.Name })
+		}
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list,
+			func(v fsm.Vault) *hizov1.Vault { return vaultToProto(res.Store, v) })
+		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, err
 	})
+}
+
+func vaultToProto(store *fsm.Store, v fsm.Vault) *hizov1.Vault {
+	d, _ := store.Delegation(v.Name)
+	return &hizov1.Vault{
+		Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000, QuotaPercent: d.Quota, Allow: d.Allow,
+	}
 }

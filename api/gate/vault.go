@@ -1,0 +1,251 @@
+package gate
+
+import (
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file enforces the boundary between vaults. It decides which roles count for a request, and
+// whether the request crosses into another vault without a share.
+
+// RequestOf returns the policy request for an action of the caller, or of a principal from
+// View.Lookup. The argument runVault is the vault of the pipeline that a user runs, if any. The
+// attempt depends on the roles and shares that the result is based on.
+func (a *Attempt) RequestOf(who *Caller, runVault string, t *Subject) (q policy.Request, err error) {
+	q = policy.Request{
+		Principal: who.Principal, Action: t.Action, Resource: t.Resource, Granted: t.Granted,
+		Time: time.UnixMilli(a.Now), Addr: a.origin.addr, Method: who.Method, Claims: who.Claims,
+		Confirmed: a.confirmed,
+	}
+	if q.Roles, err = a.rolesFor(who, t); err != nil {
+		return q, err
+	}
+	q.Foreign, err = a.isForeign(who, runVault, t)
+	return q, err
+}
+
+// RolesIn returns the caller's roles that count for an action on a resource: the cluster-wide ones,
+// and those in the resource's vault.
+func (a *Attempt) RolesIn(t Subject) ([]string, error) { return a.rolesFor(a.Caller, &t) }
+
+func (a *Attempt) rolesFor(who *Caller, t *Subject) ([]string, error) {
+	vaults := []string{t.Resource.Vault()}
+	switch {
+	case !t.Action.HasVaultScope():
+		return who.Roles, nil
+	// More roles would change nothing. Without this case, a team could keep a cluster-wide
+	// SecurityEngineer's requests stale by changing its roles in a loop.
+	case slices.Contains(who.Roles, policy.SecurityEngineer) && !t.Action.IsCustomizable():
+		return who.Roles, nil
+	case t.Resource.IsAnyVault():
+		vaults = a.vaultsWithRoles(who)
+	case vaults[0] == "":
+		return who.Roles, nil
+	default:
+		a.dependOnGrants(vaults[0])
+	}
+	roles := slices.Clip(who.Roles)
+	for _, vault := range vaults {
+		bindings, err := a.bindingsIn(who, vault)
+		if err != nil {
+			return nil, err
+		}
+		for i := range bindings {
+			if b := &bindings[i]; b.Path == "" || t.Action == policy.VaultList || t.Resource.IsUnder(b.Path) {
+				roles = append(roles, b.Role)
+			}
+		}
+	}
+	return roles, nil
+}
+
+// vaultRoles holds the verified role bindings of one principal and its groups in one vault.
+type vaultRoles struct {
+	who      *Caller
+	vault    string
+	index    uint64 // of fsm.ObjVaultGrants
+	bindings []fsm.RoleBinding
+}
+
+func (a *Attempt) bindingsIn(who *Caller, vault string) ([]fsm.RoleBinding, error) {
+	index := a.Store.Index(fsm.ObjVaultGrants(vault))
+	if last := &a.vaultRoles; last.who == who && last.vault == vault && last.index == index {
+		return last.bindings, nil
+	}
+	var bindings []fsm.RoleBinding
+	for grantee := range who.Grantees() {
+		for _, b := range a.Store.VaultRoles(vault, grantee) {
+			b.Principal, b.Vault = grantee, vault // a binding that was copied from another key must fail
+			if err := a.VerifyMAC(b, b.MAC, fsm.ObjVaultGrants(vault)); err != nil {
+				return nil, err
+			}
+			// A device code can be phished. Such a login stays valid without the role, so that one
+			// team cannot end the logins of another team's users by granting them a role.
+			if b.Role != policy.SecurityEngineer || who.Method != MethodDevice || a.engineersMayUseDevices() {
+				bindings = append(bindings, b)
+			}
+		}
+	}
+	a.vaultRoles = vaultRoles{who, vault, index, bindings}
+	return bindings, nil
+}
+
+func (v View) engineersMayUseDevices() bool {
+	p, _ := v.Store.SSOProvider()
+	return p.DeviceEngineers && v.VerifyMAC(p, p.MAC, fsm.ObjSSO) == nil
+}
+
+// Grantees yields the principals whose grants apply to the caller: the caller, then its groups.
+func (c *Caller) Grantees() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		more := yield(c.Name)
+		for i := 0; more && i < len(c.Groups); i++ {
+			more = yield("group/" + c.Groups[i])
+		}
+	}
+}
+
+// vaultsWithRoles returns the sorted names of the vaults in which a principal or its groups have a
+// role.
+func (v View) vaultsWithRoles(who *Caller) (vaults []string) {
+	for grantee := range who.Grantees() {
+		vaults = append(vaults, v.Store.VaultsWithRoles(grantee)...)
+	}
+	slices.Sort(vaults)
+	return slices.Compact(vaults)
+}
+
+// dependOnGrants adds the roles, shares and group permissions of a vault to the read set, once.
+func (a *Attempt) dependOnGrants(vault string) {
+	object := fsm.ObjVaultGrants(vault)
+	if !slices.ContainsFunc(a.extraReads, func(r fsm.Read) bool { return r.Object == object }) {
+		a.DependOn(object)
+	}
+}
+
+// isForeign reports whether a workload, or a user's run of a pipeline, asks for something in another
+// vault that is not shared with its own. Without a run, a user has only the access of their roles.
+func (a *Attempt) isForeign(who *Caller, runVault string, t *Subject) (bool, error) {
+	home := who.Principal.Vault()
+	if home == "" {
+		if !t.Granted {
+			return false, nil
+		}
+		home = runVault
+	}
+	if vault := t.Resource.Vault(); vault == "" || vault == home || t.Shared || !t.Action.IsCustomizable() {
+		return false, nil
+	}
+	if t.Action == policy.ConsumerList {
+		return true, nil // a share covers values, not the names of the other team's jobs
+	}
+	shared, err := a.IsShared(t.Resource, home)
+	return !shared, err
+}
+
+var shareKinds = map[string]string{
+	"secret": fsm.ShareSecret, "lease role": fsm.ShareLeaseRole, "upstream": fsm.ShareUpstream,
+}
+
+// IsShared reports whether the runs of the vault `with` can be given a resource: it is in that
+// vault, or its own vault shares it. The result does not depend on whether the resource exists.
+func (a *Attempt) IsShared(r policy.Resource, with string) (bool, error) {
+	if r.Vault() == with {
+		return true, nil
+	}
+	a.dependOnGrants(r.Vault())
+	for _, n := range []fsm.ShareName{
+		{Vault: r.Vault(), With: with, Kind: fsm.ShareVault},
+		{Vault: r.Vault(), With: with, Kind: shareKinds[r.Kind()], Name: r.Name()},
+	} {
+		if share, ok := a.Store.Share(n); ok {
+			share.ShareName = n // a share that was copied from another key must fail
+			err := a.VerifyMAC(share, share.MAC, n.Key())
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// FindDelegation returns the delegation of a vault, and whether the vault is delegated. The attempt
+// depends on the result.
+func (a *Attempt) FindDelegation(vault string) (fsm.Delegation, bool, error) {
+	a.DependOn(fsm.ObjDelegation(vault))
+	d, ok := a.Store.Delegation(vault)
+	if d.Vault = vault; !ok {
+		return d, false, nil
+	}
+	return d, true, a.VerifyMAC(d, d.MAC, fsm.ObjDelegation(vault))
+}
+
+// Vaults is a set of vaults, in the order of the names VAULT/NAME. The only element "" stands for
+// all vaults, as in the list methods of fsm.Store.
+type Vaults []string
+
+// Has reports whether the set contains a vault. Has("") reports whether it contains all vaults.
+func (v Vaults) Has(vault string) bool { return slices.Contains(v, "") || slices.Contains(v, vault) }
+
+// With returns a copy of the set that also contains the given vault.
+func (v Vaults) With(vault string) Vaults {
+	if v.Has(vault) {
+		return v
+	}
+	i, _ := slices.BinarySearchFunc(v, vault, func(a, b string) int { return strings.Compare(a+"/", b+"/") })
+	return slices.Insert(slices.Clone(v), i, vault)
+}
+
+// Vaults returns the vaults that a list covers: the named vault, or if vault is "", all those in
+// which the caller may perform the action. The call must have been authorized for
+// OnVault(action, vault).
+func (res *Result) Vaults(action policy.Action, vault string) (Vaults, error) {
+	if vault != "" {
+		return Vaults{vault}, nil
+	}
+	a := &Attempt{View: res.View, Caller: res.Caller, Now: res.Now, gate: res.gate, origin: res.origin}
+	return a.Vaults(action)
+}
+
+// Vaults returns the vaults in which the caller's roles allow an action.
+func (a *Attempt) Vaults(action policy.Action) (vaults Vaults, _ error) {
+	if all, err := a.Allows(OnSystem(action)); err != nil {
+		return nil, err
+	} else if all {
+		return Vaults{""}, nil
+	}
+	for _, vault := range a.vaultsWithRoles(a.Caller) {
+		if allowed, err := a.Allows(OnVault(action, vault)); err != nil {
+			return nil, err
+		} else if allowed {
+			vaults = vaults.With(vault)
+		}
+	}
+	return vaults, nil
+}
+
+// InVaults concatenates the lists of several vaults. The `list` argument is a method like
+// fsm.Store.WorkloadsAfter, whose cursors have the form VAULT/NAME.
+func InVaults[T any](vaults Vaults, after string, list func(vault, after string) iter.Seq2[string, T]) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		for _, vault := range vaults {
+			for cursor, item := range list(vault, after) {
+				if !yield(cursor, item) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// scopeHint explains a denial to a caller whose roles count only in other vaults.
+func (a *Attempt) scopeHint(t *Subject) string {
+	own := a.vaultsWithRoles(a.Caller)
+	if len(own) == 0 || t.Action.HasVaultScope() && (t.Resource.IsAnyVault() || slices.Contains(own, t.Resource.Vault())) {
+		return ""
+	}
+	return "; your roles in " + strings.Join(own[:min(len(own), 5)], ", ") + " do not count here"
+}

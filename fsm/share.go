@@ -1,0 +1,134 @@
+package fsm
+
+import (
+	"iter"
+	"strings"
+)
+
+// Share lets the runs of another vault use a secret, a lease role or an upstream, or all of them.
+// It is the only way to cross a vault boundary. When applied as a command, it stores the share.
+type Share struct {
+	ShareName
+	By      string
+	Created int64 // set by Apply
+	MAC     []byte
+}
+
+// ShareName identifies a Share.
+type ShareName struct {
+	Vault string // the vault that gives access
+	With  string // the vault that receives access
+	Kind  string // one of the Share constants
+	Name  string // path or name of the object in Vault; empty for ShareVault
+}
+
+// Kinds of shares.
+const (
+	ShareVault     = "vault"
+	ShareSecret    = "secret"
+	ShareLeaseRole = "lease-role"
+	ShareUpstream  = "upstream"
+)
+
+// MaxShares is the maximum number of shares that one vault gives.
+const MaxShares = 4096
+
+// ShareRemove deletes a share.
+type ShareRemove struct{ ShareName }
+
+const (
+	prefixShare      = "share/"
+	prefixSharedWith = "sharedwith/" // index of shares by receiving vault
+)
+
+// Key returns the share's database key.
+func (n ShareName) Key() string {
+	return prefixShare + n.Vault + "/" + n.With + "/" + n.Kind + "/" + n.Name
+}
+
+func (n ShareName) indexKey() string {
+	return prefixSharedWith + n.With + "/" + n.Vault + "/" + n.Kind + "/" + n.Name
+}
+
+func (n ShareName) valid() bool {
+	if !isSegment(n.Vault) || !isSegment(n.With) || n.Vault == n.With {
+		return false
+	}
+	switch n.Kind {
+	case ShareVault:
+		return n.Name == ""
+	case ShareSecret, ShareLeaseRole, ShareUpstream:
+		return isPath(n.Name)
+	}
+	return false
+}
+
+// MACDomain implements MACed.
+func (Share) MACDomain() string { return "hizo/mac/share/1" }
+
+// MACBody implements MACed. It covers everything that Apply does not set.
+func (s Share) MACBody() []byte {
+	return tuple(nil).text(s.Vault).text(s.With).text(s.Kind).text(s.Name).text(s.By)
+}
+
+// Share returns the share with exactly the given name, and whether it exists.
+func (s *Store) Share(n ShareName) (Share, bool) { return read[Share](s, n.Key()) }
+
+// SharesGiven yields the shares that a vault gives, or those of all vaults if vault is "".
+func (s *Store) SharesGiven(vault string) iter.Seq2[string, Share] {
+	return listInVault[Share](s, prefixShare, vault, "")
+}
+
+// SharesReceived returns the shares that other vaults give to a vault. The result comes from an
+// index without a MAC, so it must not authorize anything.
+func (s *Store) SharesReceived(with string) (list []ShareName) {
+	for _, key := range s.suffixes(prefixSharedWith + with + "/") {
+		part := strings.SplitN(key, "/", 3)
+		list = append(list, ShareName{Vault: part[0], With: with, Kind: part[1], Name: part[2]})
+	}
+	return list
+}
+
+func (b *Share) apply(t *tx) outcome {
+	switch {
+	case !b.valid():
+		return reject(CodeInvalid)
+	case t.lookup(ObjVault(b.Vault)) == nil, t.lookup(ObjVault(b.With)) == nil:
+		return reject(CodeNotFound)
+	case t.lookup(b.Key()) != nil:
+		return reject(CodeExists)
+	case t.count(prefixShare+b.Vault+"/") >= MaxShares:
+		return reject(CodeLimit)
+	}
+	next := *b
+	next.Created = t.time
+	t.put(b.Key(), &next)
+	t.put(b.indexKey(), &marker{})
+	t.touchMark(ObjVaultGrants(b.Vault))
+	return done()
+}
+
+func (b *ShareRemove) apply(t *tx) outcome {
+	if !b.valid() {
+		return reject(CodeInvalid)
+	}
+	t.del(b.indexKey())
+	return t.remove(b.Key(), ObjVaultGrants(b.Vault))
+}
+
+// checkShares checks that the shares and their index agree.
+func (v *verifier) checkShares() {
+	indexed := 0
+	for name, o := range v.objects {
+		if s, ok := o.(*Share); ok {
+			if indexed++; name != s.Key() || !s.valid() || v.objects[s.indexKey()] == nil {
+				v.reportf("share %q is out of place", name)
+			}
+		} else if strings.HasPrefix(name, prefixSharedWith) {
+			indexed--
+		}
+	}
+	if indexed != 0 {
+		v.reportf("%d index entries without a share", -indexed)
+	}
+}
