@@ -262,21 +262,21 @@ func (c *canary) people(own, value string) {
 
 // pipelines exercises the injection of secrets into commands that fail.
 func (c *canary) pipelines(own string) {
-	c.must("", "workload", "create", "train")
+	c.must("", "workload", "create", "ml/train")
 	policy := filepath.Join(own, "policy")
 	write(c.t, policy,
-		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`, 0o600)
+		`permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`, 0o600)
 	c.must("", "policy", "put", "train", "@"+policy)
-	id := c.needle("secret id", strings.TrimSpace(c.secretly(c.env, "", "workload", "secret-id", "train")))
+	id := c.needle("secret id", strings.TrimSpace(c.secretly(c.env, "", "workload", "secret-id", "ml/train")))
 	token, idFile := filepath.Join(own, "train.token"), filepath.Join(own, "secret-id")
 	write(c.t, idFile, id+"\n", 0o600)
 	train := append(slices.Clone(c.env), "HIZO_TOKEN_FILE="+token)
-	if r := c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile); r.code != 0 {
+	if r := c.hizoWith(train, "", "login", "--workload", "ml/train", "--secret-id-file", idFile); r.code != 0 {
 		c.t.Fatal(r.err)
 	}
 	c.needle("train's token", strings.TrimSpace(read(c.t, token)))
 	// Reusing the secret ID must fail and leave the workload's existing token in place.
-	c.rejected(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before")
+	c.rejected(c.hizoWith(train, "", "login", "--workload", "ml/train", "--secret-id-file", idFile), 2, "used before")
 	const env = "DB=hizo://ml/db/main#password"
 	execution := c.fresh("name of an execution")
 	if r := c.hizoWith(train, "", "run", "--env", env, "--execution", execution, "--", "/bin/sh", "-c",
@@ -308,7 +308,7 @@ func (c *canary) mistakes(own, value string) {
 	typed("", "secret", "put", "ml/large", "f=@"+large)
 	policy := filepath.Join(own, "bad-policy")
 	for _, text := range []string{
-		`permit (principal == Hizo::Workload::"train", action == "%s");`, "permit (principal, %s", `%s`,
+		`permit (principal == Hizo::Workload::"ml/train", action == "%s");`, "permit (principal, %s", `%s`,
 	} {
 		write(c.t, policy, fmt.Sprintf(text, value), 0o600)
 		c.unseen("", "policy", "put", "bad", "@"+policy)

@@ -67,6 +67,9 @@ bench-failover: hizod bench-tool ## Measure pauses when the leader dies or chang
 bench-overload: hizod bench-tool ## Measure goodput at five times the load that the cluster can serve, and fail below 80% of the peak
 	$(TOOLS)/bench overload $(ARGS)
 
+bench-vaults: hizod bench-tool ## Compare a team's job starts and lists with 1 and 1,000 vaults, and fail above 1.1 times the cost
+	$(TOOLS)/bench vaults $(ARGS)
+
 bench-growth: hizod bench-tool ## Compare clusters of 100,000 and 10,000,000 audit records, and fail if the large one costs twice as much (20 GB of disk)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
 	$(TOOLS)/bench growth $(ARGS)

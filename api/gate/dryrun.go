@@ -12,6 +12,13 @@ func (a *Attempt) Policies() (*policy.Set, error) {
 	return set, err
 }
 
+// Query returns a copy of the attempt for questions on which the command must not depend.
+func (a *Attempt) Query() *Attempt {
+	q := *a
+	q.extraReads = nil
+	return &q
+}
+
 // Lookup returns a user, workload or group with its cluster-wide roles, for use with RequestOf. How
 // it logs in is unknown. A group is returned as an unnamed user who is only a member of that group.
 // The result is not enabled if the principal does not exist or is disabled.

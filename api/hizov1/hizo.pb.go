@@ -4722,6 +4722,7 @@ type Policy struct {
 	Shipped       bool                   `protobuf:"varint,3,opt,name=shipped,proto3" json:"shipped,omitempty"`
 	By            string                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Warnings      []string               `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"` // from PutPolicy: why the policy may not do what it appears to do
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4789,6 +4790,13 @@ func (x *Policy) GetCreatedUnix() int64 {
 		return x.CreatedUnix
 	}
 	return 0
+}
+
+func (x *Policy) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ListPoliciesRequest struct {
@@ -9886,13 +9894,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x14RevokeTokensResponse\":\n" +
 	"\x10PutPolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"}\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\x99\x01\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x18\n" +
 	"\ashipped\x18\x03 \x01(\bR\ashipped\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\":\n" +
+	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\x12\x1a\n" +
+	"\bwarnings\x18\x06 \x03(\tR\bwarnings\":\n" +
 	"\x13ListPoliciesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
 	"\x06_after\"W\n" +

@@ -116,14 +116,11 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 			problems = append(problems, at.problem(message))
 		}
 	}
-	var named []types.EntityUID
-	switch scope := tree.Action.(type) {
-	case ast.ScopeTypeEq:
-		named = []types.EntityUID{scope.Entity}
-	case ast.ScopeTypeIn:
-		named = []types.EntityUID{scope.Entity}
-	case ast.ScopeTypeInSet:
-		named = scope.Entities
+	named := namedActions(tree)
+	for uid := range entities(tree) { // actions in conditions
+		if a := Action(uid.ID); uid.Type == typeAction && IsAction(a) && !a.IsCustomizable() {
+			named = append(slices.Clip(named), uid)
+		}
 	}
 	for _, uid := range named {
 		action := Action(uid.ID)
@@ -131,20 +128,31 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		case uid.Type != typeAction || !IsAction(action):
 			// Schema validation has already reported the unknown action.
 		case !action.IsCustomizable():
-			problems = append(problems, at.problem(fmt.Sprintf("`%s` is decided by the shipped policies alone", uid)))
+			problems = append(problems, at.problem(fmt.Sprintf("`%s` is decided by the shipped policies alone: use `hizo role grant` or `hizo role revoke`, with --vault for one team", uid)))
 		case p.Effect() == cedar.Permit && !slices.Contains(grantableActions(), action):
 			problems = append(problems, at.problem(
-				fmt.Sprintf("`%s` cannot be permitted by a policy: it comes with the role %s", uid, SecurityEngineer)))
+				fmt.Sprintf("`%s` cannot be permitted by a policy: it comes with %s", uid, sourceOf(action))))
 		}
 	}
 	forRuns := func(uid types.EntityUID) bool {
-		return slices.Contains([]Action{Inject, Lease, Consume}, Action(uid.ID))
+		return slices.Contains([]Action{Inject, Lease, Consume, Connect}, Action(uid.ID))
 	}
 	if p.Effect() == cedar.Permit && onlyUsers(tree.Principal) && slices.ContainsFunc(named, forRuns) {
 		problems = append(problems,
-			at.problem("no policy permits a user to inject, lease or consume: use hizo pipeline allow"))
+			at.problem("no policy permits a user to inject, lease or consume, or to connect: use hizo pipeline allow"))
 	}
 	return problems
+}
+
+// sourceOf names what gives an action that no policy can permit, and the command that grants it.
+func sourceOf(action Action) string {
+	switch action {
+	case Put:
+		return "the role SecurityEngineer or Writer: use `hizo role grant Writer NAME --vault VAULT`"
+	case Open:
+		return "a pipeline: use `hizo pipeline identity add` or `hizo pipeline allow`"
+	}
+	return "the role SecurityEngineer: use `hizo role grant SecurityEngineer NAME --vault VAULT`"
 }
 
 // onlyUsers reports whether a principal scope matches only users.
@@ -153,7 +161,7 @@ func onlyUsers(scope ast.IsScopeNode) bool {
 	case ast.ScopeTypeEq:
 		return s.Entity.Type == typeUser
 	case ast.ScopeTypeIn:
-		return s.Entity.Type == typeUser || s.Entity.Type == typeRole
+		return s.Entity.Type == typeUser || s.Entity.Type == typeRole && s.Entity.ID != Writer
 	case ast.ScopeTypeIs:
 		return s.Type == typeUser
 	case ast.ScopeTypeIsIn:

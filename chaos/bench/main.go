@@ -32,6 +32,7 @@ type scenario struct {
 
 var scenarios = []scenario{
 	{"starts", "job starts, alone and in bursts, compared with Vault and an older build", starts.Run},
+	{"vaults", "a team's job starts and lists, with one vault and with 1,000", starts.RunVaults},
 	{"throughput", "throughput and latency, compared with etcd, OpenBao and other builds", throughput.Run},
 	{"http", "CPU time per reveal: HTTP against gRPC, and against an older build", throughput.RunHTTP},
 	{"failover", "write unavailability when the leader fails or changes", failover.Run},

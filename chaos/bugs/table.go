@@ -188,6 +188,11 @@ func (s *Stream) Close() error {
 		faults: "gossip-only", seeds: 3, says: `rejected: .* PERMISSION_DENIED`,
 	},
 	{
+		name: "share-in-cached-decision", promise: "2, 11: no job uses a share after its removal",
+		edits:  []edit{{"api/gate/decide.go", "foreign: q.Foreign,", ""}},
+		faults: "gossip-only", seeds: 1, says: `share: call \d+`,
+	},
+	{
 		name: "start-with-deleted-binding", promise: "2: no job starts after the deletion of its binding",
 		edits: []edit{
 			startIgnores("claimbinding"),

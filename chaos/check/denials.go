@@ -37,6 +37,9 @@ func Denials(events []history.Event) (violations []string) {
 		if at, ends := ending[e.Token]; ends && e.Return >= at && e.Reason == hizov1.ReasonUnauthenticated {
 			continue
 		}
+		if e.Client == ShareUser && e.Kind == history.Inject && e.Reason == hizov1.ReasonPermissionDenied {
+			continue // see Shares
+		}
 		if starts[e.Request] > 1 && e.Reason == hizov1.ReasonRequestReused {
 			continue
 		}

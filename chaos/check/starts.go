@@ -121,7 +121,7 @@ func checkSweeps(leaves [][]byte, events []history.Event) (violations []string) 
 	for seq, leaf := range leaves {
 		for _, r := range expand(leaf) {
 			binding := r.Resource == "binding/"+Sweep && !strings.HasSuffix(r.Detail, "duplicate")
-			job := r.Principal == "workload/"+Sweep
+			job := strings.HasSuffix(r.Principal, "/"+Sweep)
 			switch {
 			case !done(r):
 			case binding && r.Action == "binding.put":

@@ -12,7 +12,7 @@ import (
 // start returns a start that got a version of the secret v/k as the variable A.
 func start(credential string, version uint32, value string) history.Event {
 	return history.Event{
-		Kind: history.Start, Principal: "workload/" + Sweep, Token: credential, Outcome: history.OK,
+		Kind: history.Start, Principal: "workload/v/" + Sweep, Token: credential, Outcome: history.OK,
 		Values: []history.Variable{{Name: "A", Key: "v/k", Version: version, Value: value}},
 	}
 }
@@ -23,7 +23,7 @@ func refusedStart(credential, reason string) history.Event {
 
 // startRecord returns the audit record of start(_, 3, _).
 func startRecord() fsm.AuditRecord {
-	return fsm.AuditRecord{Principal: "workload/" + Sweep, Action: "login", Parts: []fsm.AuditPart{
+	return fsm.AuditRecord{Principal: "workload/v/" + Sweep, Action: "login", Parts: []fsm.AuditPart{
 		{Action: "inject", Resource: "v/k", Version: 3, Detail: "field v for the variable A"},
 	}}
 }

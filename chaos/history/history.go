@@ -39,6 +39,9 @@ const (
 	Unbind = "unbind" // a login binding was deleted; Event.Token holds its name
 	Unset  = "unset"  // a pipeline variable was removed; Event.Token holds its name
 
+	Share   = "share"   // a secret was shared with another vault; Event.Token names this share
+	Unshare = "unshare" // the share was removed
+
 	Reread       = "reread"        // a Reveal call for a specific version number
 	RotatedLogin = "rotated-login" // a login to Redis with the current value of a rotated secret
 

@@ -261,7 +261,7 @@ func start(t *testing.T, opts apitest.Options, idp *issuertest.Issuer, fetch boo
 	l.Cluster = apitest.Start(t, opts)
 	l.Vault("ml")
 	l.Put("ml", "db", "password", "first")
-	l.Workload("train", "")
+	l.Workload("ml/train", "")
 	must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
 		Vault: "ml", Name: "train", Identities: []string{"train"},
 	}))
@@ -285,7 +285,7 @@ func (l *lab) trust(name string, idp *issuertest.Issuer, fetch bool) {
 	}
 	must(l.Engineer.Issuers().PutIssuer(l.T.Context(), &hizov1.PutIssuerRequest{Issuer: issuer}))
 	must(l.Engineer.Issuers().PutBinding(l.T.Context(), &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-		Name: name, Issuer: name, Workload: "train", Match: []*hizov1.Claim{{Name: "repository", Value: "org/model"}},
+		Name: "ml/" + name, Issuer: name, Workload: "train", Match: []*hizov1.Claim{{Name: "repository", Value: "org/model"}},
 	}}))
 }
 

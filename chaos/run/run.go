@@ -31,7 +31,7 @@ type result struct {
 	Seconds    float64        // duration of the fault phase
 	Calls      map[string]int // number of calls, keyed by "kind/outcome"
 	Linear     int            // calls that were checked for linearizability
-	Revoked    int            // calls that were denied because their token was revoked
+	Revoked    int            // calls that were denied because their token or share was revoked
 	Refused    int            // job starts rejected because of a deleted login binding or a reused credential
 	Reread     int            // versions that were read back at the end
 	Rotated    int            // rotations that finished
@@ -209,7 +209,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	kinds := []string{
 		history.Put, history.CAS, history.Reveal, history.Inject, history.Login, history.UseOf, history.Revoke,
-		history.Backup, history.Start, history.Unbind, history.Unset,
+		history.Backup, history.Start, history.Unbind, history.Unset, history.Share, history.Unshare,
 	}
 	if redis {
 		kinds = append(kinds, history.Rotate, history.RotatedLogin, history.Lease, history.LeaseLogin, history.LeaseEnd)
@@ -259,6 +259,9 @@ func (r *result) runCheckers(
 	r.Linear, violations = check.Linearizable(events, 2*time.Minute)
 	bad(violations...)
 	r.Revoked, violations = check.Revocation(events)
+	bad(violations...)
+	unshared, violations := check.Shares(events)
+	r.Revoked += unshared
 	bad(violations...)
 	r.Refused, violations = check.Starts(events)
 	bad(violations...)

@@ -41,7 +41,7 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	}
 	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "lease",
-		Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"lease", resource in Hizo::Vault::"` + Vault + `");`,
+		Text: `permit (principal == Hizo::Workload::"` + job + `", action == Hizo::Action::"lease", resource in Hizo::Vault::"` + Vault + `");`,
 	})
 	return err
 }
@@ -58,7 +58,7 @@ func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	}
 	defer admin.Close()
 	for n := 0; ctx.Err() == nil; {
-		c, err := w.login(ctx, admin, "lease", "job")
+		c, err := w.login(ctx, admin, "lease", job)
 		if err != nil {
 			pause(ctx, history.Event{Outcome: history.No})
 			continue

@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"path"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -13,14 +14,15 @@ import (
 
 const (
 	pipeline = "train"
-	runner   = "runner" // workload that runs the pipeline
-	variable = "VALUE"  // variable that every pipeline has
+	runner   = Vault + "/runner" // workload that runs the pipeline
+	variable = "VALUE"           // variable that every pipeline has
 )
 
 // reference returns the reference to the value of a secret (VAULT/PATH).
 func reference(key string) string { return "hizo://" + key + "#v" }
 
-// createPipeline creates a pipeline with its variables, and the workload that runs it.
+// createPipeline creates a pipeline with its variables, in the vault of the workload VAULT/NAME
+// that runs it. It also creates the workload.
 func createPipeline(
 	ctx context.Context, c *client.Client, name, workload string, variables ...*hizov1.PipelineVariable,
 ) error {
@@ -28,11 +30,11 @@ func createPipeline(
 		return err
 	}
 	if _, err := c.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: Vault, Name: name, Identities: []string{workload},
+		Vault: path.Dir(workload), Name: name, Identities: []string{workload},
 	}); err != nil {
 		return err
 	}
-	_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: Vault, Name: name, Set: variables})
+	_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: path.Dir(workload), Name: name, Set: variables})
 	return err
 }
 

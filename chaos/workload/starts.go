@@ -33,7 +33,10 @@ const (
 	// burst is the name of the workload, login binding, pipeline and vault used by jobs that start
 	// in a burst. Their secret never changes, because checking the linearizability of hundreds of
 	// concurrent reads would otherwise take too long.
-	burst = "burst"
+	burst    = "burst"
+	burstJob = burst + "/" + burst
+
+	sweepJob = Vault + "/" + check.Sweep
 )
 
 // setupStarts creates an issuer, and the workloads and pipelines of the jobs that log in with its
@@ -57,26 +60,31 @@ func (w *Workload) setupStarts(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	lasting := &hizov1.PipelineVariable{Name: variable, Reference: reference(Vault + "/k1")}
-	if err := createPipeline(ctx, c, check.Sweep, check.Sweep, lasting, w.passingVariable(0)); err != nil {
+	if err := createPipeline(ctx, c, check.Sweep, sweepJob, lasting, w.passingVariable(0)); err != nil {
 		return err
 	}
 
 	if _, err := c.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: burst}); err != nil {
 		return err
 	}
-	e := w.Record.Begin(history.Event{Client: burst, Kind: history.Put, Key: burst + "/k", Value: w.value()})
+	if err := w.putOnce(ctx, c, burst); err != nil {
+		return err
+	}
+	if err := createPipeline(ctx, c, burst, burstJob,
+		&hizov1.PipelineVariable{Name: variable, Reference: reference(burst + "/k")}); err != nil {
+		return err
+	}
+	return bind(ctx, c, burstJob, burst)
+}
+
+// putOnce stores the secret VAULT/k, which never changes.
+func (w *Workload) putOnce(ctx context.Context, c *client.Client, vault string) error {
+	e := w.Record.Begin(history.Event{Client: vault, Kind: history.Put, Key: vault + "/k", Value: w.value()})
 	put, err := c.Secrets().Put(ctx,
-		&hizov1.PutRequest{Vault: burst, Path: "k", Fields: map[string][]byte{"v": []byte(e.Value)}})
-	if err != nil {
-		return err
-	}
+		&hizov1.PutRequest{Vault: vault, Path: "k", Fields: map[string][]byte{"v": []byte(e.Value)}})
 	e.Version = put.GetVersion()
-	w.Record.End(outcome(e, nil))
-	if err := createPipeline(ctx, c, burst, burst,
-		&hizov1.PipelineVariable{Name: variable, Reference: reference(e.Key)}); err != nil {
-		return err
-	}
-	return bind(ctx, c, burst, burst)
+	w.Record.End(outcome(e, err))
+	return err
 }
 
 // passingVariable returns the n-th temporary variable of the check.Sweep pipeline. Variable names
@@ -188,7 +196,7 @@ func (w *Workload) sweeps(ctx context.Context, seed uint64) {
 				req := w.withJWT(*s)
 				req.IssueToken = rng.IntN(2) == 0
 				e, _ := w.start(ctx, c, history.Event{
-					Client: fmt.Sprint(check.Sweep, i), Principal: "workload/" + check.Sweep, Token: *s,
+					Client: fmt.Sprint(check.Sweep, i), Principal: "workload/" + sweepJob, Token: *s,
 				}, req)
 				if e.Outcome != history.OK {
 					sleep(ctx, 100*time.Millisecond) // stay below the limit of failed logins
@@ -212,7 +220,7 @@ func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[strin
 	for n := 0; ctx.Err() == nil; n++ {
 		binding, old := fmt.Sprint("binding#", n), w.passingVariable(n).GetName()
 		w.insist(ctx, history.Bind, binding, func(ctx context.Context) error {
-			return bind(ctx, c, check.Sweep, binding)
+			return bind(ctx, c, sweepJob, binding)
 		})
 		subject.Store(&binding)
 		sleep(ctx, 200*time.Millisecond)
@@ -225,7 +233,7 @@ func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[strin
 		})
 		sleep(ctx, 100*time.Millisecond)
 		w.insist(ctx, history.Unbind, binding, func(ctx context.Context) error {
-			_, err := c.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: check.Sweep})
+			_, err := c.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: sweepJob})
 			return err
 		})
 		sleep(ctx, 80*time.Millisecond)
@@ -312,7 +320,7 @@ func (w *Workload) StartBurstJob(ctx context.Context, host byte) error {
 		return err
 	}
 	defer c.Close()
-	e := history.Event{Client: burst, Principal: "workload/" + burst, Token: burst}
+	e := history.Event{Client: burst, Principal: "workload/" + burstJob, Token: burst}
 	if e, _ = w.start(ctx, c, e, w.withJWT(burst)); e.Outcome != history.OK {
 		return errors.New(e.Reason)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -32,7 +33,8 @@ const Vault = "vault-of-the-chaos-run"
 // The identities that the clients log in as.
 const (
 	asAdmin = "user/admin"
-	asJob   = "workload/job"
+	asJob   = "workload/" + job
+	job     = Vault + "/job"
 )
 
 // callTimeout is the timeout of one API call. Every call needs one, because the client keeps
@@ -55,8 +57,9 @@ type Workload struct {
 	Keys       int
 	Redis      *testbed.Redis // nil disables rotations and leases
 
-	mark   string      // prefix of all written values
-	signer jose.Signer // signs the JWTs of jobs
+	mark   string            // prefix of all written values
+	signer jose.Signer       // signs the JWTs of jobs
+	leads  map[string]string // token of each team's SecurityEngineer, by vault
 
 	mu       sync.Mutex
 	canaries []string // passwords that the cluster has generated
@@ -82,7 +85,7 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if _, err := c.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "sec"}); err != nil {
 		return err
 	}
-	if _, err := c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "job"}); err != nil {
+	if _, err := c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: job}); err != nil {
 		return err
 	}
 	if err := w.setupRotation(ctx, c); err != nil {
@@ -98,9 +101,12 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if err := w.setupStarts(ctx, c); err != nil {
 		return err
 	}
+	if err := w.setupTeams(ctx, c); err != nil {
+		return err
+	}
 	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "job",
-		Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + Vault + `");`,
+		Text: `permit (principal == Hizo::Workload::"` + job + `", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + Vault + `");`,
 	})
 	return err
 }
@@ -162,6 +168,7 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	wg.Go(func() { w.runPipelines(ctx) })
 	wg.Go(func() { w.sweeps(ctx, seed) })
 	wg.Go(func() { w.thefts(ctx, rand.New(rand.NewPCG(seed, 500))) })
+	wg.Go(func() { w.shares(ctx, rand.New(rand.NewPCG(seed, 600))) })
 	wg.Go(func() { w.backups(ctx) })
 	wg.Go(func() { w.witness(ctx) })
 	wg.Wait()
@@ -293,7 +300,7 @@ func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
 	}
 	defer admin.Close()
 	for ctx.Err() == nil {
-		c, err := w.login(ctx, admin, name, "job")
+		c, err := w.login(ctx, admin, name, job)
 		if err != nil {
 			pause(ctx, history.Event{Outcome: history.No})
 			continue
@@ -302,11 +309,8 @@ func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
 			if ctx.Err() != nil {
 				break
 			}
-			path, key := w.key(rng)
-			e := w.injectSecret(ctx, c, history.Event{
-				Client: name, Principal: asJob, Kind: history.Inject, Key: key,
-			}, path)
-			pause(ctx, e)
+			_, key := w.key(rng)
+			pause(ctx, w.injectSecret(ctx, c, history.Event{Client: name, Principal: asJob, Kind: history.Inject, Key: key}))
 		}
 		_ = c.Close()
 	}
@@ -364,13 +368,15 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 	return e
 }
 
-func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history.Event, path string) history.Event {
-	request := &hizov1.InjectRequest{Refs: []*hizov1.InjectRequest_Ref{{Vault: Vault, Path: path, Field: "v"}}}
+// injectSecret injects the secret e.Key.
+func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history.Event) history.Event {
+	vault, path, _ := strings.Cut(e.Key, "/")
+	request := &hizov1.InjectRequest{Refs: []*hizov1.InjectRequest_Ref{{Vault: vault, Path: path, Field: "v"}}}
 	return w.inject(ctx, c, e, request,
 		func(from *hybrid.Receiver, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
 			v := r.GetValues()[0]
 			value, err := inject.OpenValue(from, inject.Target{
-				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Vault: Vault, Path: path, Field: "v",
+				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Vault: vault, Path: path, Field: "v",
 				Version: v.GetVersion(),
 			}, v.GetSealed())
 			return value, v.GetVersion(), v.GetAuditSequence(), err

@@ -51,7 +51,8 @@ func checkPolicyName(n string) error {
 	return err
 }
 
-// PutPolicy stores a policy, if it is valid and compiles together with the others.
+// PutPolicy stores a policy, if it is valid and compiles together with the others. The response
+// warns about statements that cannot have the effect that they appear to have.
 func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
 	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
@@ -61,6 +62,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	}
 	// Parse the policy only for authorized callers, and only once per request.
 	valid := sync.OnceValue(func() error { return policy.Validate(req.GetName(), req.GetText()) })
+	var warned []string
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
 		Subjects: []gate.Subject{request.OnPolicy(policy.PolicyPut, req.GetName())},
@@ -77,6 +79,9 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 			}
 			p := fsm.Policy{Name: req.GetName(), Text: req.GetText(), By: a.Caller.Name, Created: a.Now}
 			var err error
+			if warned, err = warnings(a.Query(), sources[len(sources)-1]); err != nil {
+				return nil, err
+			}
 			p.MAC, err = a.MAC(p)
 			return &fsm.PolicyPut{Policy: p}, err
 		},
@@ -86,6 +91,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	}
 	return &hizov1.Policy{
 		Name: req.GetName(), Text: req.GetText(), By: res.Caller.Name, CreatedUnix: res.Time / 1000,
+		Warnings: s.limits.TruncateLines(warned),
 	}, nil
 }
 

@@ -247,7 +247,7 @@ func (b *bench) leak(ctx context.Context) error {
 // in MB.
 func (b *bench) putPolicies(ctx context.Context, n, names int) (float64, error) {
 	if err := harness.Repeat(ctx, n, 1, func(ctx context.Context, i int) error {
-		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)
+		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"ml/w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)
 		_, err := b.Admin.Policies().PutPolicy(ctx,
 			&hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%names), Text: text})
 		return err

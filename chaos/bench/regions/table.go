@@ -166,7 +166,7 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
 	return func() (time.Duration, error) {
 		b.workloads++
-		name := fmt.Sprint("job-", b.workloads)
+		name := fmt.Sprint("ml/job-", b.workloads)
 		if _, err := b.Admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: name}); err != nil {
 			return 0, err
 		}

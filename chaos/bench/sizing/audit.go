@@ -55,14 +55,14 @@ func (w *bench) printSearchTimes() error {
 		name string
 		fsm.AuditQuery
 	}{
-		{"a workload", fsm.AuditQuery{Principals: []string{"workload/train-7"}}},
+		{"a workload", fsm.AuditQuery{Principals: []string{"workload/ml/train-7"}}},
 		{"a secret that is seldom read", fsm.AuditQuery{
 			Resources: []string{vault(7) + "/" + path(7)}, Actions: []string{"reveal", "inject"},
 		}},
 		{"a user with only the oldest records", fsm.AuditQuery{Principals: []string{"user/alice"}}},
 		{"a name that is absent", fsm.AuditQuery{Resources: []string{"team-7/absent"}}},
 		{"two frequent names that never meet", fsm.AuditQuery{
-			Principals: []string{"workload/train-7"}, Resources: []string{"team-8/"},
+			Principals: []string{"workload/ml/train-7"}, Resources: []string{"team-8/"},
 		}},
 		{"denials, without a name", fsm.AuditQuery{
 			Where: func(r fsm.AuditRecord) bool { return r.Decision != fsm.Allowed },

@@ -190,7 +190,7 @@ func (w *bench) put(i int) (fsm.Command, error) {
 
 func (w *bench) read(int) (fsm.Command, error) {
 	i := w.rng.IntN(w.secrets)
-	c := w.Read(fmt.Sprintf("workload/train-%d", i%500), fsm.Ref{Vault: vault(i), Path: path(i)})
+	c := w.Read(fmt.Sprintf("workload/ml/train-%d", i%500), fsm.Ref{Vault: vault(i), Path: path(i)})
 	var err error
 	c.Audits[0].Private, err = w.sealed()
 	return c, err

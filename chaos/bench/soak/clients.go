@@ -37,9 +37,9 @@ func newLoad(ctx context.Context, c *testbed.Cluster, redis *testbed.Redis) (l *
 	}
 	step := func(_ any, failed error) { err = errors.Join(err, failed) }
 	step(l.admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: vault}))
-	step(l.admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "job"}))
+	step(l.admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: vault + "/job"}))
 	step(l.admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "job",
-		Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + vault + `");`}))
+		Text: `permit (principal == Hizo::Workload::"` + vault + `/job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + vault + `");`}))
 	first := rand.Text()
 	step(redis.Do(ctx, "ACL", "SETUSER", rotated, "on", ">"+first, "+ping"))
 	for user, password := range map[string]string{"admin": redis.Password, rotated: first} {
@@ -83,14 +83,14 @@ func (l *load) request(ctx context.Context, i int) (err error) {
 // job logs a workload in and fetches a value over a new connection. Half of the jobs log out; the
 // others let their tokens expire.
 func (l *load) job(ctx context.Context, i int) error {
-	id, err := l.admin.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"})
+	id, err := l.admin.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: vault + "/job"})
 	if err != nil {
 		return err
 	}
 	clientKey := make([]byte, 32)
 	rand.Read(clientKey)
 	login, err := l.anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: "job", SecretId: id.GetSecretId(), ClientKey: clientKey, TtlSeconds: 300,
+		Workload: vault + "/job", SecretId: id.GetSecretId(), ClientKey: clientKey, TtlSeconds: 300,
 	})
 	if err != nil {
 		return err

@@ -28,6 +28,7 @@ type target struct {
 	Addrs       []string
 	CA          []byte
 	Workload    string
+	Vault       string // the vault that a JWT login names, if any
 	Values      int
 	Credentials []string // JWTs or secret ids, which the jobs use in turn
 	SecretIDs   bool     // whether Credentials are secret ids
@@ -100,7 +101,7 @@ func (j *hizoJob) Inject(
 		}}
 	} else {
 		start.Login = &hizov1.StartRequest_Jwt{
-			Jwt: &hizov1.LoginTokenRequest{Token: j.credential, ClientKey: newClientKey()},
+			Jwt: &hizov1.LoginTokenRequest{Token: j.credential, Workload: j.Vault, ClientKey: newClientKey()},
 		}
 	}
 	out, err := j.client.Secrets().Start(ctx, start, opts...)

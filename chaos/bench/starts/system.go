@@ -7,6 +7,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -103,10 +104,15 @@ func (b *bench) fillHizo(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "bench"}); err != nil {
 		return err
 	}
-	return harness.Repeat(ctx, maxValues, 8, func(ctx context.Context, i int) error {
+	return putValues(ctx, c.Admin, "bench", maxValues)
+}
+
+// putValues stores the secrets of the first n variables in a vault.
+func putValues(ctx context.Context, admin *client.Client, vault string, n int) error {
+	return harness.Repeat(ctx, n, 8, func(ctx context.Context, i int) error {
 		name := variable(i)
-		_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
-			Vault: "bench", Path: secretPath(name), Fields: map[string][]byte{"value": []byte(valueOf(name))},
+		_, err := admin.Secrets().Put(ctx, &hizov1.PutRequest{
+			Vault: vault, Path: secretPath(name), Fields: map[string][]byte{"value": []byte(valueOf(name))},
 		})
 		return err
 	})
@@ -196,11 +202,14 @@ func (b *bench) newTarget(ctx context.Context, s *system, values int) (t target,
 	} else {
 		s.workloads++
 		t.CA, t.Workload = s.hizo.CA, fmt.Sprint("job", s.workloads)
-		if err := createWorkload(ctx, s.hizo.Admin, t.Workload, values); err != nil {
+		if s.name != hizoBefore { // the baseline's workloads belong to no vault
+			t.Workload = "bench/" + t.Workload
+		}
+		if err := createWorkload(ctx, s.hizo.Admin, "bench", t.Workload, values); err != nil {
 			return t, leader, err
 		}
 	}
-	if t.Credentials, err = b.issuer.tokens(t.Workload); err != nil {
+	if t.Credentials, err = b.issuer.tokens(path.Base(t.Workload)); err != nil {
 		return t, leader, err
 	}
 	leader, err = s.state(ctx)
@@ -209,26 +218,26 @@ func (b *bench) newTarget(ctx context.Context, s *system, values int) (t target,
 }
 
 // createWorkload creates a workload, a JWT login binding and a pipeline, all with the given name.
-func createWorkload(ctx context.Context, admin *client.Client, name string, values int) error {
+func createWorkload(ctx context.Context, admin *client.Client, vault, name string, values int) error {
 	if _, err := admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: name}); err != nil {
 		return err
 	}
 	if _, err := admin.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
 		Name: name, Issuer: "kubernetes", Workload: name, Match: []*hizov1.Claim{
-			{Name: "kubernetes.io.namespace", Value: "ml"}, {Name: "kubernetes.io.serviceaccount.name", Value: name},
+			{Name: "kubernetes.io.namespace", Value: "ml"}, {Name: "kubernetes.io.serviceaccount.name", Value: path.Base(name)},
 		},
 	}}); err != nil {
 		return err
 	}
 	if _, err := admin.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: "bench", Name: name, Identities: []string{name},
+		Vault: vault, Name: path.Base(name), Identities: []string{name},
 	}); err != nil {
 		return err
 	}
-	request := &hizov1.SetVariablesRequest{Vault: "bench", Name: name}
+	request := &hizov1.SetVariablesRequest{Vault: vault, Name: path.Base(name)}
 	for i := range values {
 		request.Set = append(request.Set, &hizov1.PipelineVariable{
-			Name: variable(i), Reference: "hizo://bench/" + secretPath(variable(i)) + "#value",
+			Name: variable(i), Reference: "hizo://" + vault + "/" + secretPath(variable(i)) + "#value",
 		})
 	}
 	_, err := admin.Pipelines().SetVariables(ctx, request)

@@ -47,6 +47,9 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	p, err := cl.Policies().PutPolicy(s.Ctx, &hizov1.PutPolicyRequest{Name: c.Name, Text: text})
+	for _, warning := range p.GetWarnings() {
+		s.Note("warning: %s", warning)
+	}
 	return s.ShowResult(p, err, policyTable(p))
 }
 
