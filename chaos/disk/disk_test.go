@@ -250,3 +250,24 @@ func TestFaults(t *testing.T) {
 	d.Set(Faults{})
 	must(t, <-done)
 }
+
+// A snapshot links the state's files into a directory, which it then renames. The files must stay
+// readable under their own names.
+func TestMovingOneLinkDoesNotHideAnother(t *testing.T) {
+	d := mounted(t)
+	must(t, os.WriteFile(d.name("file"), nil, 0o600), os.Mkdir(d.name("a"), 0o700),
+		os.Link(d.name("file"), d.name("a/link")))
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for range 300 {
+			err = errors.Join(err, os.Rename(d.name("a"), d.name("b")), os.Rename(d.name("b"), d.name("a")))
+		}
+		done <- err
+	}()
+	var failed error
+	for len(done) == 0 && failed == nil {
+		_, failed = os.ReadFile(d.name("file"))
+	}
+	must(t, <-done, failed)
+}

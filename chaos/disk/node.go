@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -69,10 +70,29 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 // O_DSYNC still take effect, because the kernel sends an fsync after each write.
 const notPassedOn = syscall.O_APPEND | syscall.O_TRUNC | syscall.O_DIRECT | syscall.O_SYNC
 
+// byPath runs an operation that finds its file by node.path, and repeats it while the file is not
+// found. go-fuse v2 knows a file with several hard links by the newest of them, and updates that path
+// only after a rename or removal has finished. So moving one link briefly hides all the others.
+func byPath(op func() syscall.Errno) syscall.Errno {
+	errno := op()
+	for end := time.Now().Add(time.Second); errno == syscall.ENOENT && time.Now().Before(end); errno = op() {
+		time.Sleep(time.Millisecond)
+	}
+	return errno
+}
+
+func (n *node) Getattr(ctx context.Context, h fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+	return byPath(func() syscall.Errno { return n.LoopbackNode.Getattr(ctx, h, out) })
+}
+
 func (n *node) Open(_ context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
-	f, err := os.OpenFile(n.path(), int(flags)&^notPassedOn, 0)
-	if err != nil {
-		return nil, 0, fs.ToErrno(err)
+	var f *os.File
+	if errno := byPath(func() syscall.Errno {
+		var err error
+		f, err = os.OpenFile(n.path(), int(flags)&^notPassedOn, 0)
+		return fs.ToErrno(err)
+	}); errno != 0 {
+		return nil, 0, errno
 	}
 	h := n.handle(f)
 	if flags&syscall.O_TRUNC != 0 {
@@ -217,7 +237,11 @@ func (n *node) Link(
 	}
 	n.d.mu.Lock()
 	defer n.d.mu.Unlock()
-	inode, errno := n.LoopbackNode.Link(ctx, target, name, out)
+	var inode *fs.Inode
+	errno := byPath(func() (errno syscall.Errno) {
+		inode, errno = n.LoopbackNode.Link(ctx, target, name, out)
+		return errno
+	})
 	if errno == 0 {
 		path := filepath.Join(n.path(), name)
 		n.d.changed(func() error { return os.Remove(path) }, nil, n.path())
