@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -92,7 +93,7 @@ func complete(s *cli.Session, node *kong.Node, words []string, last string) []st
 			if f := findFlag(flags, w); f != nil && !f.IsBool() && !strings.Contains(w, "=") {
 				i++ // skip the flag's value
 				if i >= len(words) {
-					return flagValues(f)
+					return liveValues(s, f.Value, last)
 				}
 			}
 			continue
@@ -139,27 +140,24 @@ func flagNames(flags []*kong.Flag) (out []string) {
 	return out
 }
 
-func flagValues(f *kong.Flag) []string {
-	if f.Enum == "" {
-		return nil
-	}
-	return strings.Split(f.Enum, ",")
-}
-
-// liveValues returns the completion candidates for a positional argument. Resource names are
-// fetched from the cluster, with a timeout of two seconds.
-func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
+// liveValues returns the completion candidates for a positional argument or a flag's value. Resource
+// names are fetched from the cluster, with a timeout of two seconds.
+func liveValues(s *cli.Session, p *kong.Value, last string) []string {
 	if p.Enum != "" {
 		return strings.Split(p.Enum, ",")
 	}
-	if p.Name == "role" {
-		return []string{"SecurityEngineer", "Auditor", "Operator", "PipelineOwner"}
+	if p.Name == "role" && p.Flag == nil {
+		return []string{"SecurityEngineer", "Auditor", "Operator", "PipelineOwner", "Writer"}
 	}
 	var list func(ctx context.Context, cl *client.Client, last string) []string
-	switch p.Name {
-	case "vault/path", "vault[/prefix]", "vault[/path]":
+	switch {
+	case p.Target.Type() == reflect.TypeFor[cli.WorkloadName]():
+		list = listWorkloads
+	case p.Name == "vault" || p.Flag != nil && p.Flag.PlaceHolder == "VAULT":
+		list = listVaults
+	case p.Name == "vault/path" || p.Name == "vault[/prefix]" || p.Name == "vault[/path]":
 		list = listPaths
-	case "vault/name":
+	case p.Name == "vault/name":
 		list = listPipelines
 	default:
 		return nil
@@ -174,7 +172,23 @@ func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
 	return list(ctx, cl, last)
 }
 
-// listPipelines returns no candidates if the request fails, because completion cannot show errors.
+// The functions below return no candidates if a request fails, because completion cannot show errors.
+
+func listVaults(ctx context.Context, cl *client.Client, _ string) (out []string) {
+	l, _ := cl.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{})
+	for _, v := range l.GetVaults() {
+		out = append(out, v.GetName())
+	}
+	return out
+}
+
+func listWorkloads(ctx context.Context, cl *client.Client, _ string) (out []string) {
+	l, _ := cl.Identities().ListWorkloads(ctx, &hizov1.ListIdentitiesRequest{})
+	for _, i := range l.GetIdentities() {
+		out = append(out, strings.TrimPrefix(i.GetPrincipal(), "workload/"))
+	}
+	return out
+}
 
 func listPipelines(ctx context.Context, cl *client.Client, _ string) (out []string) {
 	l, _ := cli.ListAllPipelines(ctx, cl, "")
@@ -187,9 +201,8 @@ func listPipelines(ctx context.Context, cl *client.Client, _ string) (out []stri
 func listPaths(ctx context.Context, cl *client.Client, last string) (out []string) {
 	vault, prefix, inside := strings.Cut(last, "/")
 	if !inside {
-		l, _ := cl.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{})
-		for _, v := range l.GetVaults() {
-			out = append(out, v.GetName()+"/")
+		for _, v := range listVaults(ctx, cl, "") {
+			out = append(out, v+"/")
 		}
 		return out
 	}

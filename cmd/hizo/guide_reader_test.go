@@ -73,7 +73,7 @@ func newReader(t *testing.T, threeNodes bool, adjust func(*apitest.Options)) *re
 	c := apitest.Start(t, opts)
 	given := &testscript.Env{WorkDir: t.TempDir()}
 	r.cluster, r.given = c, given.WorkDir
-	r.must(connectScript(c, given))
+	r.must(connectEngineer(c, given))
 	hizo, err := exec.LookPath("hizo")
 	r.must(err)
 	root, err := filepath.Abs(repository)

@@ -22,13 +22,13 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 	ctx, pg, dir := t.Context(), servertest.StartPostgres(t), t.TempDir()
 	c.Vault("long")
 	c.Put("long", "key", "f", "first")
-	workload := c.Workload("long",
-		`permit (principal == Hizo::Workload::"long", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"long");`)
+	workload := c.Workload("long/long",
+		`permit (principal == Hizo::Workload::"long/long", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"long");`)
 	setup := newWrapped(t, c, c.Engineer.Token).start(t, "bare", fmt.Sprintf(`set -e; exec >&2; cd %s
 		hizo secret put long/admin username=%s password=@%s
 		hizo lease role put long/db --kind postgresql --admin long/admin --option host=127.0.0.1 --option port=%d --option ca=@%s --ttl 6s --max-ttl 72h
-		hizo auth cert issue workload/long --cert cert --key key --ttl 48h
-		hizo auth cert issue workload/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t,
+		hizo auth cert issue workload/long/long --cert cert --key key --ttl 48h
+		hizo auth cert issue workload/long/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t,
 		pg.Password), pg.Port, privateFile(t, pg.CA)))
 	if setup.end() != "exit status 0" {
 		t.Fatal(&setup.notes)
@@ -111,11 +111,11 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 	t.Run("secret id", func(t *testing.T) {
 		t.Parallel()
 		id, err := c.Engineer.Identities().CreateSecretID(ctx,
-			&hizov1.CreateSecretIDRequest{Workload: "long", TtlSeconds: 7 * 24 * 3600})
+			&hizov1.CreateSecretIDRequest{Workload: "long/long", TtlSeconds: 7 * 24 * 3600})
 		if err != nil {
 			t.Fatal(err)
 		}
-		login := &joblogin.Job{LoginWorkload: "long", SecretIDFile: privateFile(t, id.GetSecretId())}
+		login := &joblogin.Job{LoginWorkload: "long/long", SecretIDFile: privateFile(t, id.GetSecretId())}
 		value, _ := values.ParseWant("F", "hizo://long/key#f")
 		user, _ := values.ParseWant("U", "hizo-lease://long/db#username")
 		source := values.NewCluster(values.Job{Wants: []values.Want{value, user}}, connect(t, login), t.Logf)
@@ -135,7 +135,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 			t.Errorf("the new token can't end the lease: %v", err)
 		}
 		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-			Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), ReplaceToken: true,
+			Workload: "long/long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), ReplaceToken: true,
 		})
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("a thief of the used secret id: %v", err)

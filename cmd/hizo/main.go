@@ -67,7 +67,7 @@ type grammar struct {
 	Agent       agent.Cmd       `cmd:"" group:"credentials" help:"Deliver secrets to files, a command or a socket."`
 	Integration integration.Cmd `cmd:"" group:"credentials" help:"Integrate with S3 clients and Slurm."`
 
-	Vault    vault.Cmd    `cmd:"" group:"access" help:"Create and list vaults."`
+	Vault    vault.Cmd    `cmd:"" group:"access" help:"Create vaults, delegate them to teams, and share secrets."`
 	User     user.Cmd     `cmd:"" group:"access" help:"Manage users and their passkeys."`
 	Role     role.Cmd     `cmd:"" group:"access" help:"Grant and revoke roles."`
 	Workload workload.Cmd `cmd:"" group:"access" help:"Manage workloads, the identities of jobs and services."`

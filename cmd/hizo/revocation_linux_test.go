@@ -29,7 +29,7 @@ hizo vault create $N
 hizo secret put $N/db password=canary access_key_id=id secret_access_key=canary
 hizo secret put $N/old password=canary
 hizo secret put $N/old password=newer
-hizo workload create $N
+hizo workload create $N/$N
 hizo pipeline create $N/job --identity $N
 hizo pipeline set $N/job --offline 1h
 hizo upstream put $N/api --kind http --secret $N/db --option url=$UPSTREAM --option tls=disable --option 'allow=GET /**' --option field=password
@@ -39,7 +39,7 @@ hizo pipeline env set $N/job OLD="hizo://$N/old#password@1" KEY=encrypted
 hizo pipeline key $N/job -o key
 printf canary | hizo pipeline encrypt --pipeline $N/job --name KEY --key key >encrypted
 hizo auth issuer put $N --url https://$N.example --keys jwks
-bind() { hizo auth binding put $N --issuer $N --workload $N --match kubernetes.io.namespace=ml; }
+bind() { hizo auth binding put $N/$N --issuer $N --workload $N --match kubernetes.io.namespace=ml; }
 bind
 login() { hizo login --workload-token jwt --token-file token; }
 `
@@ -67,9 +67,9 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 		reaches         string // the holders that must stop serving; the others must go on
 		login           string // "jwt" can log in again, "token" and "user" have only a token file
 	}{
-		"disable": {"hizo workload disable $N", "hizo workload enable $N", all, "jwt"},
-		"stop":    {"hizo workload stop $N || [ $? = 2 ] # values are left to rotate", "", all, "jwt"},
-		"binding": {"hizo auth binding delete $N --yes", "bind", all, "jwt"},
+		"disable": {"hizo workload disable $N/$N", "hizo workload enable $N/$N", all, "jwt"},
+		"stop":    {"hizo workload stop $N/$N || [ $? = 2 ] # values are left to rotate", "", all, "jwt"},
+		"binding": {"hizo auth binding delete $N/$N --yes", "bind", all, "jwt"},
 		"issuer":  {"hizo auth issuer delete $N --yes", "", all, "jwt"},
 		"identity": {
 			"hizo pipeline identity remove $N/job $N", "hizo pipeline identity add $N/job $N", all, "jwt",
@@ -80,8 +80,8 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 			strings.Replace(all, " cache", "", 1), "jwt",
 		},
 		"forbid": {
-			`echo "permit (principal == Hizo::Workload::\"$N\", action == Hizo::Action::\"watch\", resource);
-			forbid (principal == Hizo::Workload::\"$N\", action == Hizo::Action::\"inject\", resource);" |
+			`echo "permit (principal == Hizo::Workload::\"$N/$N\", action == Hizo::Action::\"watch\", resource);
+			forbid (principal == Hizo::Workload::\"$N/$N\", action == Hizo::Action::\"inject\", resource);" |
 			hizo policy put $N -`, "hizo policy delete $N --yes", all, "jwt",
 		},
 		"delete":    {"hizo secret delete $N/db", "hizo secret undelete $N/db --version 1", all, "jwt"},
@@ -91,7 +91,7 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 			"hizo pipeline disallow $N/job user/$N", "hizo pipeline allow $N/job user/$N", "secret-file", "user",
 		},
 		"user":  {"hizo user disable $N", "", "secret-file", "user"},
-		"token": {"hizo auth token revoke workload/$N", "login", all, "token"},
+		"token": {"hizo auth token revoke workload/$N/$N", "login", all, "token"},
 	}
 	issuer := issuertest.New(t)
 	var running sync.WaitGroup // the subtests mostly wait
@@ -112,7 +112,7 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 
 	t.Run("new login and outage", func(t *testing.T) {
 		h := startHolders(t, c, issuer, "r-outage", "jwt")
-		h.shell("hizo auth token revoke workload/$N")
+		h.shell("hizo auth token revoke workload/$N/$N")
 		h.shell("hizo secret put $N/db password=canary2 access_key_id=id secret_access_key=canary")
 		h.await("the new value", func() bool { return h.read("rendered") == "canary2" && h.secretFile() == "canary2" })
 		for _, n := range c.Nodes {

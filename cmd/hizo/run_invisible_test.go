@@ -123,8 +123,8 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 	c.Vault("invisible")
 	c.Put("invisible", "ssh", "key", string(key))
 	w := newWrapped(t,
-		c, c.Workload("invisible",
-			`permit (principal == Hizo::Workload::"invisible", action == Hizo::Action::"inject", resource in Hizo::Vault::"invisible");`).Token)
+		c, c.Workload("invisible/invisible",
+			`permit (principal == Hizo::Workload::"invisible/invisible", action == Hizo::Action::"inject", resource in Hizo::Vault::"invisible");`).Token)
 	w.env = append(w.env, "K="+keyFile)
 
 	const file, fd = "--secret-file K=" + sshKey, "--secret-fd K=" + sshKey

@@ -113,8 +113,8 @@ func TestS3ClientChangesOver(t *testing.T) {
 		Vault: "ml", Path: "s3", Target: "s3", Options: s3.Config(), EverySeconds: 86400, WaitForConsumers: true,
 		DeadlineSeconds: 1,
 	}))
-	train := c.Workload("train",
-		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	train := c.Workload("ml/train",
+		`permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	for file, content := range map[string]string{
 		"token": train.Token, "hizo.pem": string(c.CA), "s3.pem": s3.CA, "clock": "+0\n",
 		"config": "[default]\nregion = us-east-1\nca_bundle = s3.pem\n" +

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -18,7 +19,6 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/bootstrap"
-	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
@@ -72,7 +72,8 @@ func TestLocalScripts(t *testing.T) {
 
 // TestClusterScripts runs scripts against a shared three-node cluster. Each script uses its own
 // vaults and users, named after the script ($NAME). Each starts with an engineer's token, and with
-// the token of a workload that may inject every secret in the vault $NAME.
+// the vault $NAME, the token of the workload $NAME/train, and a policy file that lets this workload
+// inject every secret in that vault.
 func TestClusterScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -109,6 +110,16 @@ func TestClusterScripts(t *testing.T) {
 			Setup: func(env *testscript.Env) error {
 				env.Vars = append(env.Vars, f.environ(t, env.WorkDir)...)
 				return connectScript(c, env)
+			},
+		})
+	})
+	t.Run("teams", func(t *testing.T) { // after the scripts that expect no vault to be delegated
+		f := newFederation(t, c)
+		testscript.Run(t, testscript.Params{
+			Files: []string{"testdata/teams.txt"},
+			Setup: func(env *testscript.Env) error {
+				env.Vars = append(env.Vars, f.environ(t, env.WorkDir)...)
+				return connectEngineer(c, env)
 			},
 		})
 	})
@@ -173,44 +184,40 @@ func startNode(t testing.TB, env *testscript.Env, cleanup func(func())) error {
 	return boot.Write(filepath.Join(env.WorkDir, "other-node"))
 }
 
+// connectScript is like connectEngineer, but also creates the vault $NAME and the workload
+// $NAME/train.
 func connectScript(c *apitest.Cluster, env *testscript.Env) error {
 	name := strings.TrimPrefix(filepath.Base(env.WorkDir), "script-")
+	env.Setenv("NAME", name)
+	policy := `permit (principal == Hizo::Workload::"` + name +
+		`/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + name + `");
+`
+	return errors.Join(connectEngineer(c, env),
+		writeFiles(env, map[string]string{"workload": c.Workload(name+"/train", "").Token, "train.cedar": policy}))
+}
+
+// connectEngineer sets the variables and writes the files with which hizo acts as c.Engineer.
+func connectEngineer(c *apitest.Cluster, env *testscript.Env) error {
 	env.Setenv("HOME", env.WorkDir)
 	env.Vars = append(env.Vars, quickRace)
-	env.Setenv("NAME", name)
 	env.Setenv("XDG_CONFIG_HOME", filepath.Join(env.WorkDir, ".config"))
 	env.Setenv("HIZO_ADDRS", strings.Join(c.Addrs(), ","))
 	env.Setenv("HIZO_CACERT", filepath.Join(env.WorkDir, "ca.pem"))
 	env.Setenv("HIZO_TOKEN_FILE", filepath.Join(env.WorkDir, "engineer"))
 	env.Setenv("PASSWORD", apitest.Password)
-	train := "train-" + name
-	ctx := c.T.Context()
-	if _, err := c.Engineer.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: train}); err != nil {
-		return err
-	}
-	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: train})
-	if err != nil {
-		return err
-	}
-	login, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: train, SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
-	})
-	if err != nil {
-		return err
-	}
-	policy := `permit (principal == Hizo::Workload::"` + train +
-		`", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + name + `");
-`
 	leader := c.Leader()
 	genesis, err := leader.Store().AuditLeaf(0)
 	if err != nil {
 		return err
 	}
 	trust := audit.Trust{Cluster: inject.ClusterText(leader.Status().ClusterID), Genesis: audit.LeafHash(genesis)}
-	for file, content := range map[string]string{
-		"trust":  trust.String() + "\n",
-		"ca.pem": string(c.CA), "engineer": c.Engineer.Token, "workload": login.GetToken(), "train.cedar": policy,
-	} {
+	return writeFiles(env, map[string]string{
+		"trust": trust.String() + "\n", "ca.pem": string(c.CA), "engineer": c.Engineer.Token,
+	})
+}
+
+func writeFiles(env *testscript.Env, files map[string]string) error {
+	for file, content := range files {
 		if err := os.WriteFile(filepath.Join(env.WorkDir, file), []byte(content), 0o600); err != nil {
 			return err
 		}
@@ -232,15 +239,10 @@ func leaseScript(c *apitest.Cluster, pg *servertest.Postgres, env *testscript.En
 			return err
 		}
 	}
-	policy := `permit (principal == Hizo::Workload::"train-` + name +
-		`", action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"` + name + `/db");
+	policy := `permit (principal == Hizo::Workload::"` + name +
+		`/train", action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"` + name + `/db");
 `
-	for file, content := range map[string]string{
+	return writeFiles(env, map[string]string{
 		"lease.cedar": policy, "ca-pg.pem": pg.CA, "pg-user": pg.User, "pg-password": pg.Password,
-	} {
-		if err := os.WriteFile(filepath.Join(env.WorkDir, file), []byte(content), 0o600); err != nil {
-			return err
-		}
-	}
-	return nil
+	})
 }

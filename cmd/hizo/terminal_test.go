@@ -75,8 +75,8 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, prompt, input string) (string, int)
 func testTerminal(t *testing.T, c *apitest.Cluster) {
 	c.Vault("terminal")
 	c.Put("terminal", "db/main", "password", "hunter2-hunter2")
-	train := c.Workload("terminal",
-		`permit (principal == Hizo::Workload::"terminal", action == Hizo::Action::"inject", resource in Hizo::Vault::"terminal");`)
+	train := c.Workload("terminal/terminal",
+		`permit (principal == Hizo::Workload::"terminal/terminal", action == Hizo::Action::"inject", resource in Hizo::Vault::"terminal");`)
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)
@@ -156,7 +156,7 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 	t.Run("disabling asks about what the person made", func(t *testing.T) {
 		leaver := c.User("terminal-leaver", "SecurityEngineer")
 		if _, err := leaver.Identities().CreateSecretID(t.Context(),
-			&hizov1.CreateSecretIDRequest{Workload: "terminal"}); err != nil {
+			&hizov1.CreateSecretIDRequest{Workload: "terminal/terminal"}); err != nil {
 			t.Fatal(err)
 		}
 		for _, reply := range []struct {

@@ -263,8 +263,8 @@ func TestHostEvents_Slow(t *testing.T) {
 	env := h.read("c/env")
 	h.write("env", env)
 	if code := h.run(h.file("log"), `. ./env; hizo vault create ml; printf 0 | hizo secret put ml/a f=-
-		hizo workload create job; hizo pipeline create ml/p --identity job; hizo pipeline env set ml/p V=hizo://ml/a#f
-		hizo workload secret-id job --uses 100 --out id`).exitCode(); code != 0 {
+		hizo workload create ml/job; hizo pipeline create ml/p --identity job; hizo pipeline env set ml/p V=hizo://ml/a#f
+		hizo workload secret-id ml/job --uses 100 --out id`).exitCode(); code != 0 {
 		t.Fatal(h.read("log"))
 	}
 	h.must(setup.Process.Signal(unix.SIGTERM))
@@ -281,7 +281,7 @@ files: [{path: value, template: '{{variable "V"}}',
   reload: {command: [sh, -ec, "echo reloading; cp value reloaded"]}}]`)
 	self, err := os.Executable()
 	h.must(err)
-	const login = " --login-workload job --secret-id-file id "
+	const login = " --login-workload ml/job --secret-id-file id "
 
 	for _, state := range []struct {
 		name  string

@@ -264,12 +264,12 @@ func (c *oldCluster) read(t *testing.T) {
 // inject logs in as the workload and fetches the pipeline's variables, which its policy allows: a
 // secret value and an encrypted variable.
 func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
-	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "train"})
+	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	login, err := cl.Auth().LoginWorkload(c.change(t), &hizov1.LoginWorkloadRequest{
-		Workload: "train", SecretId: id.GetSecretId(), ClientKey: make([]byte, 32),
+		Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: make([]byte, 32),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -124,10 +124,10 @@ func TestFirstWeek(t *testing.T) {
 			echo a-long-password-of-hers | hizo login --user carol --password-stdin` + run +
 			"\n! hizo secret export ml/app 2>&1",
 			"\none" + values + ",new\nhizo: permission denied: user/carol cannot reveal"},
-		{"use in CI", `hizo workload create ci
+		{"use in CI", `hizo workload create ml/ci
 			hizo pipeline identity add ml/app-prod ci
 			hizo auth issuer put gitlab --gitlab --keys jwks.json --audience hizo-ci
-			hizo auth binding put ci --issuer gitlab --workload ci --match project_path=org/model
+			hizo auth binding put ml/ci --issuer gitlab --workload ci --match project_path=org/model
 			unset HIZO_TOKEN_FILE
 			HIZO_ID_TOKEN=$(cat id-token) hizo run --gitlab HIZO_ID_TOKEN -- python3 train.py`, "\n" + values + "\n$"},
 		{"roll back", "hizo secret rollback ml/app --version 1" + run, "\n" + values + "\n$"},

@@ -30,11 +30,11 @@ step "The engineer says where the password may go, and gives a pipeline only a c
 run hizo upstream put ml/warehouse --kind postgresql --secret ml/pg/train \
   --option host="$PGHOST" --option port="$PGPORT" --option database=iris --option tls=disable
 run hizo upstream check ml/warehouse
-run hizo workload create careful
+run hizo workload create ml/careful
 run hizo pipeline create ml/careful --identity careful
 run hizo pipeline env set ml/careful DATABASE_URL=hizo-connect://ml/warehouse
-hizo workload secret-id careful --out "$files/careful-id" 2>&1 | indent
-as careful hizo login --workload careful --secret-id-file "$files/careful-id" 2>&1 | indent
+hizo workload secret-id ml/careful --out "$files/careful-id" 2>&1 | indent
+as careful hizo login --workload ml/careful --secret-id-file "$files/careful-id" 2>&1 | indent
 
 step "The same job runs a second time; it trains three times, and the password is rotated twice in between"
 mkdir "$LOOT"

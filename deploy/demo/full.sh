@@ -37,11 +37,11 @@ say "revealed: ${revealed:0:3}…, ${#revealed} characters (the value that was s
 unset revealed
 
 step "A training pipeline gets an identity, and no right yet"
-run hizo workload create train
-show "hizo workload secret-id train > secret-id        (works once)"
-{ hizo workload secret-id train >"$files/secret-id"; } 2>&1 | indent
-show "hizo login --workload train --secret-id-file secret-id"
-as train hizo login --workload train --secret-id-file "$files/secret-id" 2>&1 | indent
+run hizo workload create ml/train
+show "hizo workload secret-id ml/train > secret-id        (works once)"
+{ hizo workload secret-id ml/train >"$files/secret-id"; } 2>&1 | indent
+show "hizo login --workload ml/train --secret-id-file secret-id"
+as train hizo login --workload ml/train --secret-id-file "$files/secret-id" 2>&1 | indent
 as train denied hizo run --env DATA_PASSWORD=hizo://ml/iris/source#password -- true
 
 step "The engineer grants the pipeline one reference: to inject, not to read"

@@ -27,7 +27,7 @@ printf '%s' "$first" | hizo secret put ml/pg/train username=@"$files/trainer" pa
 unset rotator
 
 step "A pipeline names who may run and what a run gets; its credential is to rotate every night"
-run hizo workload create nightly
+run hizo workload create ml/nightly
 run hizo pipeline create ml/nightly --identity nightly
 run hizo pipeline env set ml/nightly DB_USER=hizo://ml/pg/train#username DB_PASSWORD=hizo://ml/pg/train#password
 show "hizo rotation set ml/pg/train --cron '0 3 * * *' --tz Europe/Berlin --target postgresql"
@@ -40,8 +40,8 @@ hizo rotation set ml/pg/train --cron '0 3 * * *' --tz Europe/Berlin --target pos
   --grace 2s --wait-for-consumers 2>&1 | indent
 
 step "A training job runs under hizo run --watch, with its credential in files that live in memory"
-{ hizo workload secret-id nightly >"$files/nightly-id"; } 2>&1 | indent
-as nightly hizo login --workload nightly --secret-id-file "$files/nightly-id" 2>&1 | indent
+{ hizo workload secret-id ml/nightly >"$files/nightly-id"; } 2>&1 | indent
+as nightly hizo login --workload ml/nightly --secret-id-file "$files/nightly-id" 2>&1 | indent
 show "hizo run --watch --on-change signal:HUP --splay 1s --secret-file PGUSER_FILE=… --secret-file PGPASSWORD_FILE=… -- python3 stream.py 6 PgBouncer=$pgbouncer_port standby=$standby_port"
 as nightly hizo run --watch --on-change signal:HUP --splay 1s \
   --secret-file PGUSER_FILE=hizo://ml/pg/train#username --secret-file PGPASSWORD_FILE=hizo://ml/pg/train#password \

@@ -39,10 +39,10 @@ printf %s "$dana" | quietly hizo user create dana --password-stdin
 printf %s "$dana" | as dana quietly hizo login --user dana --password-stdin
 as dana denied hizo secret get ml/db
 
-step "A pipeline injects it into a training job, which runs as the workload \"train\"."
-quietly hizo workload create train
-quietly hizo workload secret-id train --out "$files/secret-id"
-as train quietly hizo login --workload train --secret-id-file "$files/secret-id"
+step "A pipeline injects it into a training job, which runs as the workload \"ml/train\"."
+quietly hizo workload create ml/train
+quietly hizo workload secret-id ml/train --out "$files/secret-id"
+as train quietly hizo login --workload ml/train --secret-id-file "$files/secret-id"
 show hizo pipeline create ml/train --identity train
 quietly hizo pipeline create ml/train --identity train
 show "hizo pipeline env set ml/train DB_USER=hizo://ml/db#username DB_PASSWORD=hizo://ml/db#password"

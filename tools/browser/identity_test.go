@@ -15,17 +15,17 @@ func TestStopAnIdentity(t *testing.T) {
 				"--grace", "24h")
 		}
 	}
-	c.Hizo(t, "workload", "create", "crawler")
+	c.Hizo(t, "workload", "create", "crawl/crawler")
 	c.Hizo(t, "pipeline", "create", "crawl/nightly", "--identity", "crawler")
 	c.Hizo(t, "pipeline", "env", "set", "crawl/nightly", "A=hizo://crawl/db#password", "B=hizo://crawl/queue#password",
 		"C=hizo://crawl/hub#password")
 
 	p := c.As(t, "SecurityEngineer")
 	p.Click("Identities")
-	p.Click("workload/crawler")
+	p.Click("workload/crawl/crawler")
 	p.Wait("Never logged in")
-	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", "crawler"), "--token-file", token, "login", "--workload", "crawler",
-		"--secret-id-stdin")
+	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", "crawl/crawler"), "--token-file", token, "login",
+		"--workload", "crawl/crawler", "--secret-id-stdin")
 	c.Hizo(t, "--token-file", token, "run", "--", "true")
 	p.Wait("by secret-id")
 	p.Wait("crawl/hub (password)") // a value that no rotation would revoke
@@ -55,7 +55,7 @@ func TestStopAnIdentity(t *testing.T) {
 	}
 
 	p = c.As(t, "Auditor")
-	p.Go("/log?show=all&action=user.disable&resource=workload/crawler")
+	p.Go("/log?show=all&action=user.disable&resource=workload/crawl/crawler")
 	p.Click("css=#tail td a")
 	p.Wait("Signed with the passkey")
 	p.Wait("its image was tampered with")

@@ -20,7 +20,7 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	findFromNow(p, j.pipeline)
 	p.Wait("The next run gets all its variables")
 	waitIn(p, "#variables", "PGPASSWORD\tgets it\tsecret\thizo://ranking/db#password\t2")
-	waitIn(p, "#runs", "workload/ranking")
+	waitIn(p, "#runs", "workload/ranking/job")
 	waitIn(p, "#denials", "hizo://ranking/db#username\nthe pipeline does not have this")
 	p.Click("Link for a SecurityEngineer")
 	p.AtMostClicks(4)

@@ -38,7 +38,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
 	c.Hizo(t, "secret", "put", secret, "password="+sceneValue, "username=train")
-	c.Hizo(t, "workload", "create", s.workload)
+	c.Hizo(t, "workload", "create", s.vault+"/"+s.workload)
 	c.Hizo(t, "pipeline", "create", pipeline, "--identity", s.workload)
 	c.Hizo(t, "pipeline", "env", "set", pipeline, "PGPASSWORD=hizo://"+secret+"#password")
 	c.Hizo(t, "rotation", "set", secret, "--every", "30d", "--target", "generated", "--field", "password",
@@ -70,7 +70,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 		{"find", "/find?q=" + s.vault, ""},
 		{"pipeline", "/pipeline?name=" + pipeline, "SecurityEngineer PipelineOwner"},
 		{"secret", "/secret?name=" + url.QueryEscape(secret), "SecurityEngineer"},
-		{"identity", "/identity?name=workload/" + s.workload, "SecurityEngineer"},
+		{"identity", "/identity?name=workload/" + s.vault + "/" + s.workload, "SecurityEngineer"},
 		{"log", "/log", "Auditor"},
 		{"cluster", "/cluster", "SecurityEngineer Operator"},
 		{"record of a reveal", record("reveal"), "Auditor"},
@@ -91,7 +91,7 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 		encode(public)), 0o600))
 	c.Hizo(t, "auth", "issuer", "put", s.vault, "--url", issuer, "--keys", keys, "--algorithm", "EdDSA",
 		"--audience", "hizo")
-	c.Hizo(t, "auth", "binding", "put", s.vault, "--issuer", s.vault, "--workload", s.workload, "--match",
+	c.Hizo(t, "auth", "binding", "put", s.vault+"/ci", "--issuer", s.vault, "--workload", s.workload, "--match",
 		"repository=org/model", "--carry", "ref")
 	now := time.Now().Unix()
 	claims, err := json.Marshal(object{

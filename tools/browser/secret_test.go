@@ -25,10 +25,10 @@ func newProject(t *testing.T, vault string) *project {
 	c.Hizo(t, "vault", "create", vault)
 	c.HizoIn(t, "first-password", "secret", "put", j.secret, "password=-")
 	c.HizoIn(t, "trainer", "secret", "set", j.secret, "username=-")
-	c.Hizo(t, "workload", "create", vault)
-	c.Hizo(t, "workload", "secret-id", vault, "--out", dir+"/id")
-	c.Hizo(t, "--token-file", j.token, "login", "--workload", vault, "--secret-id-file", dir+"/id")
-	c.Hizo(t, "pipeline", "create", j.pipeline, "--identity", vault)
+	c.Hizo(t, "workload", "create", vault+"/job")
+	c.Hizo(t, "workload", "secret-id", vault+"/job", "--out", dir+"/id")
+	c.Hizo(t, "--token-file", j.token, "login", "--workload", vault+"/job", "--secret-id-file", dir+"/id")
+	c.Hizo(t, "pipeline", "create", j.pipeline, "--identity", "job")
 	c.Hizo(t, "pipeline", "env", "set", j.pipeline, "PGPASSWORD=hizo://"+j.secret+"#password")
 	return j
 }
@@ -143,22 +143,22 @@ func TestFailedRotationIsSeenLive(t *testing.T) {
 
 func TestAccessIsShownTestedAndRevoked(t *testing.T) {
 	j := newProject(t, "vision")
-	j.Hizo(t, "workload", "create", "notebook")
+	j.Hizo(t, "workload", "create", "vision/notebook")
 	j.Hizo(t, "user", "create", "leaver", "--no-password")
 	j.Hizo(t, "role", "grant", "SecurityEngineer", "leaver")
 	p := j.As(t, "SecurityEngineer")
 	findFromNow(p, j.secret)
-	waitIn(p, "#access", "workload/vision\truns the pipeline vision/train")
+	waitIn(p, "#access", "workload/vision/job\truns the pipeline vision/train")
 	p.AtMostClicks(4)
 
 	p.Click("Try a draft policy")
 	sendForm(p, "#draft", "policy", "swap", "text", "permit(")
 	waitIn(p, "#draft .bad", "swap")
 	sendForm(p, "#draft", "text",
-		`permit(principal == Hizo::Workload::"notebook", action == Hizo::Action::"inject", resource in Hizo::Vault::"vision");
-forbid(principal == Hizo::Workload::"vision", action == Hizo::Action::"inject", resource);`)
-	p.Wait("gains access\tworkload/notebook")
-	p.Wait("loses access\tworkload/vision")
+		`permit(principal == Hizo::Workload::"vision/notebook", action == Hizo::Action::"inject", resource in Hizo::Vault::"vision");
+forbid(principal == Hizo::Workload::"vision/job", action == Hizo::Action::"inject", resource);`)
+	p.Wait("gains access\tworkload/vision/notebook")
+	p.Wait("loses access\tworkload/vision/job")
 	p.Axe()
 	p.Screenshot("draft")
 	j.gets("PGPASSWORD", "first-password")
@@ -173,20 +173,20 @@ forbid(principal == Hizo::Workload::"vision", action == Hizo::Action::"inject", 
 		p.Until(fmt.Sprintf("!document.querySelector(%q)", row))
 		p.Click("Close")
 	}
-	takeAway("workload/notebook policy swap")
+	takeAway("workload/vision/notebook policy swap")
 	takeAway("user/leaver role SecurityEngineer")
-	takeAway("workload/vision pipeline vision/train")
+	takeAway("workload/vision/job pipeline vision/train")
 	j.gets("P", "cannot inject", "-e", "P=hizo://vision/db#password")
 	p.Click("Grant it to a pipeline")
 	sendForm(p, "#grant", "pipeline", j.pipeline, "variable", "PGUSER", "field", "username", "reason", "it logs in")
 	j.gets("PGUSER", "trainer")
-	waitIn(p, "#given", "workload/vision\tinject: password, version 2")
+	waitIn(p, "#given", "workload/vision/job\tinject: password, version 2")
 
 	p.Click("Delete, restore or destroy")
 	for _, step := range [][4]string{
 		{"Destroy", "1", "No run gets version 1", "trainer"},
-		{"Delete", "2", "workload/vision can no longer run vision/train", "deleted"},
-		{"Restore", "2", "workload/vision gets it again", "trainer"},
+		{"Delete", "2", "workload/vision/job can no longer run vision/train", "deleted"},
+		{"Restore", "2", "workload/vision/job gets it again", "trainer"},
 	} {
 		sendForm(p, "#preview", "change", step[0], "version", step[1])
 		p.Wait(step[2])

@@ -50,10 +50,10 @@ class AtServer(unittest.TestCase):
         self.assertFalse(self.client.is_authenticated())
 
     def test_approle_gets_no_value(self):
-        secret_id = hizo("workload secret-id train --uses 2")
+        secret_id = hizo("workload secret-id ml/train --uses 2")
         for _ in range(2):
-            self.assertEqual(self.client.auth.approle.login("train", secret_id)["auth"]["policies"], ["workload"])
-        self.assertRaises(InvalidRequest, self.client.auth.approle.login, "train", secret_id)
+            self.assertEqual(self.client.auth.approle.login("ml/train", secret_id)["auth"]["policies"], ["workload"])
+        self.assertRaises(InvalidRequest, self.client.auth.approle.login, "ml/train", secret_id)
         self.assertRaisesRegex(Forbidden, "hizo agent", read, self.client.secrets.kv.v2, "db/main", vault="ml")
 
     def test_jwt_and_kubernetes(self):
@@ -64,13 +64,13 @@ class AtServer(unittest.TestCase):
         modulus = bytes.fromhex(run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").split("=")[1])
         (DIR / "jwks").write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "k", "e": "AQAB", "n": encode(modulus)}]}))
         hizo("auth issuer put ci --url https://ci.example --keys jwks --audience hizo")
-        hizo("auth binding put ci --issuer ci --workload train --match sub=job")
+        hizo("auth binding put ml/ci --issuer ci --workload train --match sub=job")
         claims = {"iss": "https://ci.example", "aud": "hizo", "sub": "job", "iat": int(time.time()), "exp": int(time.time()) + 600}
         text = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "RS256", "kid": "k"}, claims])
         signature = bytes.fromhex(run("openssl", "dgst", "-sha256", "-sign", "issuer.key", "-hex", stdin=text).split()[-1])
         for login in self.client.auth.jwt.jwt_login, self.client.auth.kubernetes.login:
-            self.assertRaises(InvalidRequest, login, "train", f"{text}.{encode(signature[::-1])}")
-            self.assertEqual(login("train", f"{text}.{encode(signature)}")["auth"]["policies"], ["workload"])
+            self.assertRaises(InvalidRequest, login, "ml/train", f"{text}.{encode(signature[::-1])}")
+            self.assertEqual(login("ml/train", f"{text}.{encode(signature)}")["auth"]["policies"], ["workload"])
 
     def test_write_read_patch(self):
         for _ in range(2):  # the repeated write finds its own version
@@ -150,15 +150,18 @@ class AtAgent(unittest.TestCase):
     def test_versions_record_and_revocation(self):
         store("secret/job", {"text": "old"})
         store("secret/job", VALUE)
-        hizo("pipeline env set ml/train hizo://secret/job#*")
+        hizo("workload create secret/job")
+        hizo("pipeline create secret/job --identity job")
+        hizo("pipeline env set secret/job hizo://secret/job#*")
+        self.kv = hvac.Client(agent("secret/job")).secrets.kv.v2
         self.assertEqual(read(self.kv, "job")["data"], VALUE)
         self.assertEqual(read(self.kv, "job", 2)["data"], VALUE)
         self.assertRaises(Forbidden, read, self.kv, "job", 1)
         self.assertEqual(self.kv.read_secret_metadata("job")["data"]["current_version"], 2)
-        self.assertEqual(hizo("audit search --resource secret/job --action inject --decision allowed").count("workload/train"), 2)
+        self.assertEqual(hizo("audit search --resource secret/job --action inject --decision allowed").count("workload/secret/job"), 2)
         hizo("secret delete secret/job")
         self.assertTrue(read(self.kv, "job")["metadata"]["deletion_time"])
-        hizo("pipeline env unset ml/train hizo://secret/job#*")
+        hizo("pipeline env unset secret/job hizo://secret/job#*")
         self.assertRaises(Forbidden, read, self.kv, "job")
 
     def test_denied_as_missing(self):
@@ -190,6 +193,7 @@ class AtAgent(unittest.TestCase):
         """hvac 2.4.0 puts data/ after the whole mount_point, and nothing in between for KV version 1."""
         for path in "db", "kv/db", "config":
             store(f"group/{path}", {"path": path})
+            hizo(f"vault share add group/{path} --with ml")
             hizo(f"pipeline env set ml/train GROUP_{len(path)}=hizo://group/{path}#path")
         self.assertEqual(read(self.kv, "db", vault="group/kv")["data"], {"path": "kv/db"})
         self.assertEqual(self.kv.list_secrets("", "group/kv")["data"]["keys"], ["db"])
@@ -221,8 +225,9 @@ class AtAgent(unittest.TestCase):
 
     def test_policies_count(self):
         store("open/a", VALUE)
+        hizo("vault share add open --with ml")
         hizo("pipeline env set ml/train TEXT=hizo://open/a#text")
-        rule = '(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"open");'
+        rule = '(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"open");'
         (DIR / "policy").write_text("permit " + rule)
         hizo("policy put open @policy")
         self.assertEqual(read(self.kv, "a", vault="open")["data"], VALUE)

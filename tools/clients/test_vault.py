@@ -22,6 +22,7 @@ class Vault(unittest.TestCase):
     def test_no_other_secret(self):
         """The Vault 2.0.1 CLI looks up -mount as it looks up a secret, and appends its argument to the result."""
         hizo("vault create two")
+        hizo("vault share add two --with ml")
         for i, path in enumerate(["kv", "kv/db", "db", "leaf", "x/db", "x/data/db"]):
             store(f"two/{path}", {"path": path})
             hizo(f"pipeline env set ml/train TWO_{i}=hizo://two/{path}#path")

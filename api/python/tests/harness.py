@@ -137,8 +137,8 @@ class Job:
     """A workload with a pipeline. A grant is a secret with all its fields, or NAME=REFERENCE."""
 
     def __init__(self, cluster, grants):
-        self.cluster, self.name = cluster, unique("job")
-        self.pipeline = f"ml/{self.name}"
+        self.cluster = cluster
+        self.name = self.pipeline = unique("ml/job")
         cluster.hizo(f"workload create {self.name}")
         cluster.hizo(f"pipeline create {self.pipeline} --identity {self.name}")
         if grants:

@@ -131,17 +131,18 @@ before() {
       cp "$GIVEN/trust" init/
       printf train_a >user.txt
       printf s3cret | tee password.txt >key.txt
-      echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
+      echo 'permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
       cp "$GIVEN/pod-token" ~/pod.jwt
-      hizo workload create evaluate
       ;;
+    'workload create') hizo workload create ml/evaluate ;;
+    'vault delegate') hizo vault create vision ;;
     'secret edit') EDITOR='sed -i s/hf-/hf-new-/' VISUAL= ;;
     'secret watch')
       (until [ -e "$GIVEN/watched" ]; do hizo secret put ml/tick n=1 --replace; sleep 0.2; done) >/dev/null 2>&1 &
       ;;
     'secret consumers') touch "$GIVEN/watched" ;;
     'lease show')
-      echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");' >"$GIVEN/lease.cedar"
+      echo 'permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");' >"$GIVEN/lease.cedar"
       hizo policy put lease @"$GIVEN/lease.cedar"
       # A run that is killed leaves its lease behind.
       hizo --token-file ~/train.token run --env U=hizo-lease://ml/trainer#username -- sh -c 'kill -9 $PPID' || true

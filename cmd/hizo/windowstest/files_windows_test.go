@@ -75,7 +75,7 @@ func TestOtherCommands(t *testing.T) {
 	expect(t, hizo("cluster status"), 0, "leader")
 	expect(t, hizo("audit export --output log.jsonl"), 0, "")
 	expect(t, hizo("audit verify log.jsonl"), 0, "verified")
-	expect(t, hizo("auth cert issue workload/train --cert train.pem --key train.key"), 0, "")
+	expect(t, hizo("auth cert issue workload/ml/train --cert train.pem --key train.key"), 0, "")
 	if others("train.key") || !others("train.pem") {
 		t.Error("the key must be private, and the certificate must have the permissions of its folder")
 	}

@@ -53,11 +53,11 @@ func TestMain(m *testing.M) {
 	for _, line := range []string{
 		"vault create ml",
 		"secret put ml/db password=s3cret",
-		"workload create train",
+		"workload create ml/train",
 		"pipeline create ml/train --identity train",
 		"pipeline env set ml/train DB_PASSWORD=hizo://ml/db#password",
-		"workload secret-id train --out job.id",
-		"login --workload train --secret-id-file job.id --token-file job.token",
+		"workload secret-id ml/train --out job.id",
+		"login --workload ml/train --secret-id-file job.id --token-file job.token",
 	} {
 		if out, err := hizo(line).CombinedOutput(); err != nil {
 			log.Fatalf("hizo %s: %v\n%s", line, err, out)

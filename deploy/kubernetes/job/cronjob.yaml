@@ -28,7 +28,7 @@ spec:
           containers:
             - name: train
               image: train # your image, with the program hizo in it
-              command: [hizo, run, --kubernetes, --env, "DB_PASSWORD=hizo://ml/db#password", --, python3, train.py]
+              command: [hizo, run, --kubernetes, --as, ml, --env, "DB_PASSWORD=hizo://ml/db#password", --, python3, train.py]
               env:
                 - {name: HIZO_ADDRS, value: "hizo.hizo.svc:7300"}
                 - {name: HIZO_CACERT, value: /etc/hizo/ca.pem}

@@ -38,7 +38,7 @@ class Client:
             default). It is read for every request. If neither names a file and
             HIZO_WORKLOAD_TOKEN_FILE does, the client logs in with the JWT in that file.
         pipeline: VAULT/NAME of the pipeline that a user runs (HIZO_PIPELINE). A workload needs
-            none.
+            it only to log in with a JWT to a delegated vault.
         timeout: Time limit of one request, including retries, in seconds. The default is 30, and
             up to 10 minutes more while a busy node makes the request wait.
     """

@@ -27,13 +27,13 @@ def test_every_reason_is_classified_as_in_go():
 FORBID = 'forbid (principal == Hizo::Workload::"{job}", action == Hizo::Action::"inject", resource);'
 WATCH = 'permit (principal == Hizo::Workload::"{job}", action == Hizo::Action::"watch", resource);'
 REVOCATIONS = {  # with the command that restores access, if the login survives
-    "grant": ("pipeline env unset ml/{job} 'hizo://{secret}#*'", "pipeline env set ml/{job} 'hizo://{secret}#*'"),
-    "field": ("pipeline env unset ml/{job} 'hizo://{secret}#*'", "pipeline env set ml/{job} 'hizo://{secret}#*'"),
-    "identity": ("pipeline identity remove ml/{job} {job}", "pipeline identity add ml/{job} {job}"),
-    "policy": ("policy put {job} -", "policy delete {job} --yes"),
+    "grant": ("pipeline env unset {job} 'hizo://{secret}#*'", "pipeline env set {job} 'hizo://{secret}#*'"),
+    "field": ("pipeline env unset {job} 'hizo://{secret}#*'", "pipeline env set {job} 'hizo://{secret}#*'"),
+    "identity": ("pipeline identity remove {job} {job}", "pipeline identity add {job} {job}"),
+    "policy": ("policy put {policy} -", "policy delete {policy} --yes"),
     "deleted": ("secret delete {secret}", "secret undelete {secret} --version 1"),
     "destroyed": ("secret destroy {secret} --version 1 --yes", ""),
-    "pipeline": ("pipeline delete ml/{job} --yes", ""),
+    "pipeline": ("pipeline delete {job} --yes", ""),
     "token": ("auth token revoke workload/{job}", ""),
     "disabled": ("workload disable {job}", ""),
 }
@@ -41,7 +41,8 @@ REVOCATIONS = {  # with the command that restores access, if the login survives
 
 @pytest.mark.parametrize("revocation", REVOCATIONS)
 def test_a_denial_drops_the_value_until_the_next_grant(cluster, secret, job, transport, revocation):
-    revoke, restore = (command.format(job=job.name, secret=secret) for command in REVOCATIONS[revocation])
+    names = {"job": job.name, "secret": secret, "policy": job.name.replace("/", "-")}
+    revoke, restore = (command.format(**names) for command in REVOCATIONS[revocation])
     if revocation == "field":
         cluster.hizo(f"pipeline env set {job.pipeline} 'LOGIN=hizo://{secret}#username'")
     password = hizo.follow(f"{secret}#password")

@@ -36,7 +36,7 @@ def platform(cluster, job, use, tmp_path):
         public = {"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": b64(key.public_key().public_bytes_raw())}
         keys.write_text(json.dumps({"keys": [public]}))
         cluster.hizo(f"auth issuer put {name} --url {url} --keys {keys} --algorithm EdDSA --audience hizo:test {flags}")
-        cluster.hizo(f"auth binding put {name} --issuer {name} --workload {job.name} --match sub=job --max-ttl 3h")
+        cluster.hizo(f"auth binding put ml/{name} --issuer {name} --workload {job.name} --match sub=job --max-ttl 3h")
 
         def sign(subject="job"):
             now = int(time.time())

@@ -31,8 +31,7 @@ type site struct {
 }
 
 func newSite(t *testing.T, c *apitest.Cluster, vault string) *site {
-	s := &site{Cluster: c, t: t, vault: vault, db: vault + "/db", workload: c.Workload(vault, "")}
-	c.Vault(vault)
+	s := &site{Cluster: c, t: t, vault: vault, db: vault + "/db", workload: c.Workload(vault+"/job", "")}
 	s.put("db", "one")
 	s.permit(fmt.Sprintf("in Hizo::Vault::%q", vault))
 	return s
@@ -49,7 +48,7 @@ func (s *site) put(path, password string) { s.Put(s.vault, path, "password", pas
 
 func (s *site) permit(scope string) {
 	text := fmt.Sprintf(`permit (principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource %s);`,
-		s.vault, scope)
+		s.vault+"/job", scope)
 	s.must(s.Engineer.Policies().PutPolicy(s.t.Context(), &hizov1.PutPolicyRequest{Name: s.vault, Text: text}))
 }
 

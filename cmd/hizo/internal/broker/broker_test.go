@@ -135,10 +135,10 @@ func testWithdrawn(s *stage) {
 func testTokens(s *stage) {
 	open := must(s.connect())
 	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
-	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(), &hizov1.CreateSecretIDRequest{Workload: s.name}))
+	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(), &hizov1.CreateSecretIDRequest{Workload: "ml/" + s.name}))
 	auth := s.cfg.Cluster.Auth()
 	next := must(auth.LoginWorkload(s.Context(), &hizov1.LoginWorkloadRequest{
-		Workload: s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey(),
+		Workload: "ml/" + s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey(),
 	}))
 	old, replaced := s.token.Swap(next.Token).(string), time.Now()
 	must(auth.Logout(client.WithToken(s.Context(), old), &hizov1.LogoutRequest{}))

@@ -47,7 +47,7 @@ func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n strin
 	pg.Exec(t, "CREATE USER "+n+" PASSWORD 'password-1'")
 	s.store("password-1")
 	s.putUpstream()
-	s.token.Store(c.Workload(n, "").Token)
+	s.token.Store(c.Workload("ml/"+n, "").Token)
 	s.grant()
 	cl := must(client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: func(context.Context) (string, error) {
 		s.calls.RLock()
@@ -75,7 +75,7 @@ func (s *stage) putUpstream() { must(s.c.Engineer.Upstreams().PutUpstream(s.Cont
 
 func (s *stage) grant() {
 	must(s.c.Engineer.Policies().PutPolicy(s.Context(), &hizov1.PutPolicyRequest{Name: s.name, Text: fmt.Sprintf(
-		`permit(principal == Hizo::Workload::"%s", action == Hizo::Action::"connect", resource == Hizo::Upstream::"ml/%[1]s");`, s.name)}))
+		`permit(principal == Hizo::Workload::"ml/%s", action == Hizo::Action::"connect", resource == Hizo::Upstream::"ml/%[1]s");`, s.name)}))
 }
 
 func (s *stage) store(password string) {
@@ -157,7 +157,7 @@ func (s *stage) awaitUse(want string) {
 func (s *stage) records() string {
 	var rows []string
 	for _, r := range must(s.c.Engineer.Audit().Search(s.Context(), &hizov1.SearchRequest{
-		Principal: "workload/" + s.name, Action: "connect",
+		Principal: "workload/ml/" + s.name, Action: "connect",
 	})).Records {
 		if r.Reason == "test "+s.id {
 			rows = slices.Insert(rows, 0, r.Detail)

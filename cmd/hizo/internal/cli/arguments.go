@@ -33,6 +33,24 @@ func (n *PipelineName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
+// WorkloadName is a command-line argument of the form VAULT/NAME or workload/VAULT/NAME. It holds
+// the first form.
+type WorkloadName string
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *WorkloadName) UnmarshalText(text []byte) error {
+	workload := string(text)
+	if rest, ok := strings.CutPrefix(workload, "workload/"); ok && strings.Contains(rest, "/") {
+		workload = rest
+	}
+	workload, err := name.Workload(workload)
+	*n = WorkloadName(workload)
+	return err
+}
+
+// Principal returns workload/VAULT/NAME.
+func (n WorkloadName) Principal() string { return "workload/" + string(n) }
+
 // LeaseRoleName is a command-line argument of the form VAULT/ROLE.
 type LeaseRoleName struct{ name.LeaseRole }
 

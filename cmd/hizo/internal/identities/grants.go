@@ -9,9 +9,13 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// ShowRemainingGrants lists what a disabled user or workload has created or changed, and what still
-// grants access or sends data away. The list is final, because the principal can't add to it.
+// ShowRemainingGrants lists what a disabled user has created or changed, and what still grants
+// access or sends data away. The list is final, because the user can't add to it. It does nothing
+// for a workload, which cannot create grants.
 func ShowRemainingGrants(s *cli.Session, cl *client.Client, principal string) error {
+	if !strings.HasPrefix(principal, "user/") {
+		return nil
+	}
 	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{Principal: principal})
 	if client.IsReason(err, hizov1.ReasonUnauthenticated) {
 		s.Note("your token is revoked: another SecurityEngineer can list the remaining grants with `hizo %s`",

@@ -8,10 +8,11 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Describe prints the roles, credentials and consumers of user/NAME or workload/NAME.
+// Describe prints the roles, credentials and consumers of user/NAME or workload/VAULT/NAME.
 func Describe(s *cli.Session, cl *client.Client, principal string) error {
 	r, err := cl.Identities().Get(s.Ctx, &hizov1.GetIdentityRequest{Principal: principal})
 	if err != nil {
@@ -20,7 +21,7 @@ func Describe(s *cli.Session, cl *client.Client, principal string) error {
 	t := cli.Table{Rows: [][]string{
 		{"identity", r.GetIdentity().GetPrincipal()},
 		{"disabled", cli.YesNo(r.GetIdentity().GetDisabled())},
-		{"roles", cli.OrDash(strings.Join(r.GetIdentity().GetRoles(), ", "))},
+		{"roles", FormatRoles(r.GetIdentity().GetRoles(), r.GetIdentity().GetVaultRoles())},
 		{"pipelines", cli.OrDash(strings.Join(r.Pipelines, ", "))},
 		{"named in policies", cli.OrDash(strings.Join(r.Policies, ", "))},
 		{"last login", cli.FormatTime(r.LastLoginUnix)},
@@ -35,6 +36,24 @@ func Describe(s *cli.Session, cl *client.Client, principal string) error {
 		s.Note("warning: the list is truncated")
 	}
 	return s.Show(r, t)
+}
+
+// Scope returns where a role counts: VAULT, VAULT/PATH, or "" if the role is cluster-wide.
+func Scope(b *hizov1.RoleBinding) string {
+	return strings.TrimSuffix(b.GetVault()+"/"+b.GetPath(), "/")
+}
+
+// FormatRoles returns text such as "Auditor, Writer in ml/keys", or "-" if there are no roles.
+func FormatRoles(clusterWide []string, inVaults []*hizov1.RoleBinding) string {
+	roles := slices.Clone(clusterWide)
+	for _, b := range inVaults {
+		role := b.GetRole() + " in " + Scope(b)
+		if strings.HasPrefix(b.GetPrincipal(), "group/") {
+			role += " (" + b.GetPrincipal() + ")"
+		}
+		roles = append(roles, role)
+	}
+	return cli.OrDash(strings.Join(roles, ", "))
 }
 
 // StopFlags are the flags of `hizo user stop` and `hizo workload stop`.
@@ -57,14 +76,19 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 	if err != nil {
 		return fmt.Errorf("%s is disabled, but its values are not rotated: run the command again: %w", principal, err)
 	}
-	for some := range slices.Chunk(rotate, hizov1.MaxStopRotations) {
-		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{
+	for _, some := range batchByVault(rotate) {
+		_, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{
 			Principal: principal, Reason: c.Reason, Rotate: some,
-		}); err != nil {
+		})
+		switch list := strings.Join(some, ", "); {
+		case err == nil:
+			s.Note("rotating without a grace period: %s", list)
+		case client.IsReason(err, hizov1.ReasonPermissionDenied): // another team has shared these secrets
+			left = append(left, fmt.Sprintf("ask a SecurityEngineer of %s to rotate %s", name.VaultOf(some[0]), list))
+		default:
 			return fmt.Errorf("%s is disabled, but some rotations might not have started: run the command again: %w",
 				principal, err)
 		}
-		s.Note("rotating without a grace period: %s", strings.Join(some, ", "))
 	}
 	for _, line := range left {
 		s.Note("left to do: %s", cli.Printable(line))
@@ -77,6 +101,19 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 		return err
 	}
 	return &cli.ExitError{Code: cli.ExitRejected}
+}
+
+// batchByVault splits sorted secret names into batches that each fit into one request and belong to
+// one vault. A denial in one vault then does not prevent the rotations in another.
+func batchByVault(secrets []string) (batches [][]string) {
+	for i, secret := range secrets {
+		if i == 0 || name.VaultOf(secret) != name.VaultOf(secrets[i-1]) ||
+			len(batches[len(batches)-1]) == hizov1.MaxStopRotations {
+			batches = append(batches, nil)
+		}
+		batches[len(batches)-1] = append(batches[len(batches)-1], secret)
+	}
+	return batches
 }
 
 // values looks up the secret values that the principal received. It returns the secrets to rotate
@@ -117,7 +154,7 @@ func Show(s *cli.Session, i *hizov1.Identity, err error) error {
 func Table(all ...*hizov1.Identity) cli.Table {
 	t := cli.Table{Head: []string{"PRINCIPAL", "ROLES", "DISABLED", "CREATED"}}
 	for _, i := range all {
-		t.Add(i.GetPrincipal(), cli.OrDash(strings.Join(i.GetRoles(), ", ")), cli.YesNo(i.GetDisabled()),
+		t.Add(i.GetPrincipal(), FormatRoles(i.GetRoles(), i.GetVaultRoles()), cli.YesNo(i.GetDisabled()),
 			cli.FormatTime(i.GetCreatedUnix()))
 	}
 	return t

@@ -4,11 +4,13 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -109,7 +111,11 @@ var errCredentialExhausted = fmt.Errorf("%w: the credential of this job allows n
 // bySecretID logs in with a secret ID. Only this process can reuse the secret ID, because later
 // logins must present the same random client key as the first login (see NewClientKey).
 func (c *Job) bySecretID(s *cli.Session) error {
-	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
+	workload := c.LoginWorkload
+	if s.Pipeline != "" && !strings.Contains(workload, "/") { // only workloads of its vault can run a pipeline
+		workload = name.VaultOf(s.Pipeline) + "/" + workload
+	}
+	request, err := secretIDRequest(s, workload, c.SecretIDFile, 0)
 	if err == nil {
 		err = c.checkNoCopy(request.GetSecretId())
 	}

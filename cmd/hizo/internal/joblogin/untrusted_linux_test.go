@@ -41,7 +41,7 @@ func TestUntrustedNamesTheFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, login := range []Job{
-			{}, {Cert: "cert", Key: link}, {LoginWorkload: "w", SecretIDFile: link},
+			{}, {Cert: "cert", Key: link}, {LoginWorkload: "ml/w", SecretIDFile: link},
 			{Federated: Federated{Kubernetes: true}}, {Federated: Federated{WorkloadToken: link}},
 		} {
 			s := &cli.Session{Flags: &cli.Globals{}}

@@ -26,6 +26,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -44,7 +45,7 @@ type Federated struct {
 	SPIFFEJWT     bool   `name:"spiffe-jwt" xor:"who" help:"Log in as a workload with a JWT-SVID from the SPIFFE Workload API."`
 
 	Audience string `placeholder:"TEXT" help:"Token audience for --github and --spiffe-jwt (default: this cluster, as named in its CA)."`
-	As       string `placeholder:"WORKLOAD" help:"Workload to log in as, if the identity is bound to several."`
+	As       string `placeholder:"VAULT[/WORKLOAD]" help:"Use only the bindings of this vault or workload. Needed for a delegated vault unless --pipeline names it, or if several workloads match."`
 
 	RejectCopies bool `kong:"-"` // fail if the job could find a copy of the credential (see checkNoCopy)
 }
@@ -348,7 +349,7 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 // file is used.
 type Job struct {
 	Federated
-	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret ID. The token stays in memory."`
+	LoginWorkload string `xor:"who" placeholder:"VAULT/NAME" help:"Log in as this workload with a one-time secret ID. The token stays in memory."`
 	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret ID for --login-workload."`
 	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM). The login is repeated as needed while the certificate is valid. The token stays in memory."`
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
@@ -430,8 +431,11 @@ func WithSecretID(
 // secretIDRequest builds a login request with the secret ID from a file. If no file is given, it
 // prompts for the secret ID.
 func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
+	_, err := name.Workload(workload)
+	if err != nil {
+		return nil, err
+	}
 	var id []byte
-	var err error
 	switch {
 	case file != "":
 		id, err = s.ReadSecretFile(file, "secret id")
@@ -450,8 +454,8 @@ func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.
 }
 
 // WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate issued by
-// the cluster's CA. For an SVID, the `as` argument selects the workload. The TTL is in seconds, and
-// 0 means the default.
+// the cluster's CA. For an SVID, the `as` argument selects the vault or workload. The TTL is in
+// seconds, and 0 means the default.
 func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
 	cert, err := cfg.Certificate()
 	if err != nil {

@@ -24,7 +24,7 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
-	train := c.Workload("train",
+	train := c.Workload("ml/train",
 		`permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`)
 	want, err := values.ParseWant("PW", "hizo://ml/db#password")
 	if err != nil {
@@ -68,7 +68,7 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 		}
 	}
 	c.Vault("ml")
-	train, req := c.Workload("train", ""), &hizov1.SetVariablesRequest{Vault: "ml", Name: "train"}
+	train, req := c.Workload("ml/train", ""), &hizov1.SetVariablesRequest{Vault: "ml", Name: "train"}
 	path := func(i int) string { return fmt.Sprintf("%s%03d", strings.Repeat("a-folder-of-secrets/", 7), i) }
 	for i := range 512 {
 		c.Put("ml", path(i), "f", fmt.Sprint("V", i))
@@ -157,7 +157,7 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	defer cancel()
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
-	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	train := c.Workload("ml/train", `permit(principal, action == Hizo::Action::"inject", resource);`)
 	var conns sync.Map
 	cl, err := client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, Timeout: time.Second,

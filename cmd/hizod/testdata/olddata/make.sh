@@ -19,8 +19,8 @@ done
 hizo vault rotate-key ml
 printf password-4 | hizo secret put ml/db username=app password=-
 hizo secret destroy ml/db --version 2 --yes
-hizo workload create train
-echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
+hizo workload create ml/train
+echo 'permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
 hizo policy put train @train.cedar
 hizo pipeline create ml/train --identity train
 hizo pipeline env set ml/train DB_PASSWORD=hizo://ml/db#password API_KEY=encrypted

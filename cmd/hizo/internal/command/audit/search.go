@@ -12,7 +12,7 @@ import (
 )
 
 type searchCmd struct {
-	Principal  string           `placeholder:"P" help:"Filter by identity (user/NAME, workload/NAME or node/NAME)."`
+	Principal  string           `placeholder:"P" help:"Filter by identity (user/NAME, workload/VAULT/NAME or node/NAME)."`
 	Resource   string           `placeholder:"VAULT/PATH" help:"Filter by resource. Add a trailing slash to include everything below it."`
 	Action     []string         `placeholder:"A" help:"Filter by action, such as reveal, inject or login."`
 	Decision   string           `placeholder:"D" help:"Filter by decision: allowed, denied or failed."`

@@ -12,7 +12,7 @@ import (
 )
 
 type whatCmd struct {
-	Principal string        `arg:"" help:"Identity to report on, as user/NAME or workload/NAME."`
+	Principal string        `arg:"" help:"Identity to report on, as user/NAME or workload/VAULT/NAME."`
 	Claim     cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Show only values received by logins with this claim, such as slurm.job=42. Requires the Auditor role."`
 	cli.TimeRange
 	Valid  bool `help:"Omit values that have expired, or were revoked or rotated."`

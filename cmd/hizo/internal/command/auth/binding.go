@@ -20,9 +20,9 @@ type bindingCmd struct {
 }
 
 type bindingPutCmd struct {
-	Name      string       `arg:"" help:"Name of the binding."`
+	Name      string       `arg:"" name:"vault/binding" help:"Name of the binding."`
 	Issuer    string       `required:"" placeholder:"NAME" help:"The identity provider that signs the tokens."`
-	Workload  string       `required:"" placeholder:"NAME" help:"The workload that such tokens log in as."`
+	Workload  string       `required:"" placeholder:"NAME" help:"The workload that such tokens log in as. It must be in the binding's vault."`
 	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must match, such as 'repository == \"org/model\" && ref == \"refs/heads/main\"' or repository=org/model. If you repeat the flag, all conditions must be true."`
 	Condition string       `placeholder:"CEDAR" help:"Cedar expression over context.claims that must also be true. Use @FILE to read it from a file."`
 	Carry     []string     `placeholder:"CLAIM" help:"Additional claims to pass to policies in context.claims."`
@@ -114,10 +114,12 @@ func bindingTable(b *hizov1.Binding) cli.Table {
 
 func matchText(c *hizov1.Claim) string { return c.GetName() + " == " + strconv.Quote(c.GetValue()) }
 
-type bindingListCmd struct{}
+type bindingListCmd struct {
+	Vault string `arg:"" optional:"" help:"List only the bindings in this vault."`
+}
 
-func (bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Issuers().ListBindings(s.Ctx, &hizov1.ListBindingsRequest{})
+func (c *bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Issuers().ListBindings(s.Ctx, &hizov1.ListBindingsRequest{Vault: c.Vault})
 	t := cli.Table{Head: []string{"BINDING", "ISSUER", "WORKLOAD", "CONDITIONS"}}
 	for _, b := range l.GetBindings() {
 		var conditions []string
@@ -133,7 +135,7 @@ func (bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type bindingShowCmd struct {
-	Name string `arg:"" help:"Name of the binding."`
+	Name string `arg:"" name:"vault/binding" help:"Name of the binding."`
 }
 
 func (c *bindingShowCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -142,7 +144,7 @@ func (c *bindingShowCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type bindingDeleteCmd struct {
-	Name string `arg:"" help:"Name of the binding."`
+	Name string `arg:"" name:"vault/binding" help:"Name of the binding."`
 	Yes  bool   `help:"Skip the confirmation prompt."`
 }
 
@@ -156,7 +158,7 @@ func (c *bindingDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type bindingTestCmd struct {
-	Name          string `arg:"" help:"Name of the binding."`
+	Name          string `arg:"" name:"vault/binding" help:"Name of the binding."`
 	WorkloadToken string `default:"-" placeholder:"FILE" help:"File with a JWT or an X.509-SVID certificate chain (PEM). Use - for standard input."`
 }
 

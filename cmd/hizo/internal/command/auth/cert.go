@@ -21,7 +21,7 @@ type certCmd struct {
 }
 
 type certIssueCmd struct {
-	Principal string       `arg:"" help:"Identity to issue the certificate to, as user/NAME or workload/NAME."`
+	Principal string       `arg:"" help:"Identity to issue the certificate to, as user/NAME or workload/VAULT/NAME."`
 	Cert      string       `required:"" type:"path" placeholder:"FILE" help:"Write the certificate into this new file."`
 	Key       string       `required:"" type:"path" placeholder:"FILE" help:"Write the new private key into this new file (mode 0600)."`
 	TTL       cli.Duration `placeholder:"DURATION" help:"How long the certificate is valid (default 24h)."`

@@ -47,7 +47,7 @@ func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
 
 type idTokenSetupCmd struct {
 	URL       string `name:"url" required:"" placeholder:"URL" help:"HTTPS URL at which your web server serves the published files."`
-	Publisher string `placeholder:"WORKLOAD" help:"Workload that can publish the keys (default: only SecurityEngineers)."`
+	Publisher string `placeholder:"VAULT/NAME" help:"Workload that can publish the keys (default: only SecurityEngineers)."`
 }
 
 func (c *idTokenSetupCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -126,7 +126,7 @@ type idTokenAllowCmd struct {
 func (c *idTokenAllowCmd) Run(s *cli.Session, cl *client.Client) error {
 	req := &hizov1.SetIDAudienceRequest{TtlSeconds: int64(math.Ceil(c.TTL.Seconds()))}
 	return c.set(s, cl, req,
-		"%s gets tokens for %s, with the subject pipeline:%[1]s:workload/NAME or pipeline:%[1]s:user/NAME")
+		"%s gets tokens for %s, with the subject pipeline:%[1]s:workload/VAULT/NAME or pipeline:%[1]s:user/NAME")
 }
 
 type idTokenDisallowCmd struct{ audienceArgs }

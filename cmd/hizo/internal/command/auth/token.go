@@ -20,7 +20,7 @@ func (c *tokenRenewCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type tokenRevokeCmd struct {
-	Principal string `arg:"" help:"Identity whose tokens to revoke, as user/NAME or workload/NAME."`
+	Principal string `arg:"" help:"Identity whose tokens to revoke, as user/NAME or workload/VAULT/NAME."`
 }
 
 func (c *tokenRevokeCmd) Run(s *cli.Session, cl *client.Client) error {

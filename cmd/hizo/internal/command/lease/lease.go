@@ -24,7 +24,7 @@ type Cmd struct {
 type leaseScope struct {
 	Role     string        `placeholder:"VAULT/ROLE" help:"Select the leases of this role."`
 	Pipeline string        `placeholder:"VAULT/NAME" help:"Select the leases of this pipeline."`
-	Identity string        `placeholder:"workload/NAME" help:"Select the leases of this identity."`
+	Identity string        `placeholder:"workload/VAULT/NAME" help:"Select the leases of this identity."`
 	Claim    cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Select the leases whose login has this claim, such as slurm.job=42."`
 }
 

@@ -26,9 +26,9 @@ type Cmd struct {
 	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Prompts for the code and a new password, or reads them as two lines from standard input."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
 
-	Workload      string `xor:"who" placeholder:"NAME" help:"Log in as a workload, with a one-time secret ID."`
-	SecretIDFile  string `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret ID from a file."`
-	SecretIDStdin bool   `name:"secret-id-stdin" xor:"secretid" help:"Read the secret ID from standard input."`
+	Workload      cli.WorkloadName `xor:"who" placeholder:"VAULT/NAME" help:"Log in as a workload, with a one-time secret ID."`
+	SecretIDFile  string           `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret ID from a file."`
+	SecretIDStdin bool             `name:"secret-id-stdin" xor:"secretid" help:"Read the secret ID from standard input."`
 
 	joblogin.Federated
 
@@ -96,7 +96,7 @@ func (c *Cmd) check() error {
 	case c.Bind && !c.SSO:
 		return errors.New("--bind binds an account at the identity provider: add --sso")
 	case !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given():
-		return errors.New("specify how to log in: --user NAME, --sso, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
+		return errors.New("specify how to log in: --user NAME, --sso, --workload VAULT/NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (c *Cmd) login(s *cli.Session, cfg client.Config) (*hizov1.LoginResponse, e
 	if c.SecretIDStdin {
 		file = "-"
 	}
-	return joblogin.WithSecretID(s.Ctx, s, cl, c.Workload, file, ttl)
+	return joblogin.WithSecretID(s.Ctx, s, cl, string(c.Workload), file, ttl)
 }
 
 func (c *Cmd) enroll(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, error) {

@@ -13,15 +13,16 @@ import (
 
 // LogoutCmd is `hizo logout`.
 type LogoutCmd struct {
-	All    bool `help:"Revoke the tokens of all your logins, not only this one."`
-	Leases bool `help:"Also revoke the leases of this login. In a job that sets HIZO_WORKLOAD_TOKEN_FILE, revoke the job's leases."`
-	Force  bool `help:"Delete the token file even when no node can be reached to revoke the token."`
+	All    bool   `help:"Revoke the tokens of all your logins, not only this one."`
+	Leases bool   `help:"Also revoke the leases of this login. In a job that sets HIZO_WORKLOAD_TOKEN_FILE, revoke the job's leases."`
+	As     string `placeholder:"VAULT[/WORKLOAD]" help:"With --leases in such a job: the vault or workload to log in to, as in \"hizo run\"."`
+	Force  bool   `help:"Delete the token file even when no node can be reached to revoke the token."`
 }
 
 func (c *LogoutCmd) Run(s *cli.Session) error {
 	// A job that uses a workload token has no saved login, so log in first to revoke the job's
 	// leases.
-	if job := (joblogin.Job{}); c.Leases && job.FromEnvironment(s) {
+	if job := (joblogin.Job{Federated: joblogin.Federated{As: c.As}}); c.Leases && job.FromEnvironment(s) {
 		cl, err := job.Connect(s)
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/identities"
 )
 
 // WhoamiCmd is `hizo whoami`.
@@ -17,12 +18,15 @@ func (WhoamiCmd) Run(s *cli.Session, cl *client.Client) error {
 	me, err := cl.Auth().WhoAmI(s.Ctx, &hizov1.WhoAmIRequest{})
 	t := cli.Table{Rows: [][]string{
 		{"principal", me.GetPrincipal()},
-		{"roles", cli.OrDash(strings.Join(me.GetRoles(), ", "))},
+		{"roles", identities.FormatRoles(me.GetRoles(), me.GetVaultRoles())},
 		{"login method", me.GetMethod()},
 		{"until", cli.FormatTime(me.GetExpiresUnix())},
 		{"renewable until", cli.FormatTime(me.GetMaxExpiresUnix())},
 		{"cluster", me.GetClusterId()},
 	}}
+	if groups := me.GetGroups(); len(groups) > 0 {
+		t.Add("groups", strings.Join(groups, ", "))
+	}
 	if me.GetBinding() != "" {
 		t.Add("issuer", me.GetIssuer())
 		t.Add("binding", me.GetBinding())

@@ -11,7 +11,7 @@ import (
 
 type allowCmd struct {
 	pipelineOf
-	User []string `arg:"" help:"Names of the users, as user/NAME."`
+	User []string `arg:"" name:"who" help:"Users (user/NAME) or single sign-on groups (group/NAME)."`
 }
 
 func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -25,8 +25,8 @@ type Cmd struct {
 	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were denied. Exits with 2 if a run would be denied."`
 	Delete    deleteCmd    `cmd:"" help:"Delete a pipeline with its variables and keys."`
 	Identity  identityCmd  `cmd:"" help:"Set which workloads run a pipeline."`
-	Allow     allowCmd     `cmd:"" help:"Let users run a pipeline under their own login."`
-	Disallow  disallowCmd  `cmd:"" help:"Stop users from running a pipeline, and revoke the leases of their runs."`
+	Allow     allowCmd     `cmd:"" help:"Let users or groups run a pipeline under their own login."`
+	Disallow  disallowCmd  `cmd:"" help:"Stop users or groups from running a pipeline, and revoke the leases of their runs."`
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
 	Key       keyCmd       `cmd:"" help:"Print or rotate the public key used to encrypt variables."`
@@ -79,7 +79,7 @@ func pipelineTable(p *hizov1.Pipeline) cli.Table {
 
 type createCmd struct {
 	pipelineOf
-	Identity []string `placeholder:"WORKLOAD" help:"Workloads that run the pipeline. A workload runs one pipeline at most. Only SecurityEngineers can use this flag."`
+	Identity []string `placeholder:"WORKLOAD" help:"Workloads of the same vault that run the pipeline. A workload runs one pipeline at most. Only SecurityEngineers can use this flag."`
 }
 
 func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -138,7 +138,7 @@ type identityCmd struct {
 
 type identityAddCmd struct {
 	pipelineOf
-	Workload []string `arg:"" help:"Workloads that will run the pipeline. A workload runs one pipeline at most."`
+	Workload []string `arg:"" help:"Workloads of the same vault that will run the pipeline. A workload runs one pipeline at most."`
 }
 
 func (c *identityAddCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -91,7 +91,7 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type explainCmd struct {
-	Principal string `arg:"" help:"Identity that makes the request, as user/NAME or workload/NAME."`
+	Principal string `arg:"" help:"Identity that makes the request, as user/NAME or workload/VAULT/NAME."`
 	Action    string `arg:"" help:"The action, such as reveal, inject or put."`
 	Resource  string `arg:"" optional:"" help:"Resource to check, as VAULT, VAULT/PATH, VAULT/PATH#FIELD or a reference (default: the whole system)."`
 	Pipeline  string `placeholder:"VAULT/NAME" help:"Evaluate the request as if it came from \"hizo run --pipeline\" with this pipeline."`

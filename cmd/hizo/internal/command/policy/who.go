@@ -12,7 +12,7 @@ import (
 
 type whoCmd struct {
 	Secret  string `arg:"" name:"vault/path" help:"Secret to check. Use VAULT/PATH#FIELD for a single field."`
-	Action  string `placeholder:"ACTION" help:"Filter by action: reveal, inject or connect."`
+	Action  string `placeholder:"ACTION" help:"Filter by action: reveal, inject, connect or put."`
 	With    string `placeholder:"FILE" help:"Show who would gain or lose access under this draft policy, without storing it. Use - for standard input."`
 	Without string `placeholder:"POLICY" help:"Ignore this stored policy during evaluation. Add --with to replace it with a draft."`
 }
@@ -39,6 +39,9 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		if len(p.GetReferences()) > 0 {
 			gets = strings.Join(p.GetReferences(), ", ")
 		}
+		if p.GetAction() == "put" {
+			gets = "nothing"
+		}
 		if draft {
 			last = cli.OrDash(p.GetChange())
 		} else if p.GetKind() == "policy" {
@@ -50,5 +53,28 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 	if n := who.GetOmitted(); n > 0 {
 		t.Add(fmt.Sprintf("and %d more", n), "", "", "", "", "")
 	}
-	return s.ShowResult(who, err, t)
+	if err := s.ShowResult(who, err, t); err != nil {
+		return err
+	}
+	noteIndirectAccess(s, who.GetPaths())
+	return nil
+}
+
+// noteIndirectAccess explains the rows that stand for more access than they show.
+func noteIndirectAccess(s *cli.Session, paths []*hizov1.AccessPath) {
+	var group, share, writer bool
+	for _, p := range paths {
+		group = group || strings.HasPrefix(p.GetPrincipal(), "group/")
+		share = share || p.GetKind() == "share"
+		writer = writer || p.GetKind() == "role" && p.GetName() == "Writer"
+	}
+	if group {
+		s.Note("Hizo cannot know the members of a group: look them up at the single sign-on provider")
+	}
+	if share {
+		s.Note("a share gives access to all SecurityEngineers of the other vault, and to the jobs that they choose")
+	}
+	if writer {
+		s.Note("a Writer cannot reveal values, but can change an address to which a job sends its other values")
+	}
 }

@@ -2,55 +2,70 @@
 package role
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/identities"
 )
 
 // Cmd is `hizo role`.
 type Cmd struct {
-	Grant  grantCmd  `cmd:"" help:"Grant a role to a user."`
-	Revoke revokeCmd `cmd:"" help:"Revoke a role from a user."`
+	Grant  grantCmd  `cmd:"" help:"Grant a role, cluster-wide or in one vault."`
+	Revoke revokeCmd `cmd:"" help:"Revoke a role."`
 	List   listCmd   `cmd:"" help:"List who has which role."`
 }
 
 // Help is the help text for a role argument. The `help` struct tags refer to it as ${role}.
-const Help = "SecurityEngineer, Auditor, Operator or PipelineOwner."
+const Help = "SecurityEngineer, Auditor, Operator, PipelineOwner or Writer."
 
-// roleOf holds the role and user arguments of a command.
+// roleOf holds the arguments that identify a role binding.
 type roleOf struct {
-	Role string `arg:"" help:"${role}"`
-	Name string `arg:"" help:"Name of the user, as NAME or user/NAME."`
+	Role  string `arg:"" help:"${role}"`
+	Name  string `arg:"" name:"who" help:"A user (NAME or user/NAME), group/NAME or workload/VAULT/NAME."`
+	Vault string `placeholder:"VAULT" help:"Vault in which the role counts (default: cluster-wide). Required for Writer."`
+	Path  string `placeholder:"PATH" help:"Limit a Writer to this secret and those below it."`
+}
+
+func (c *roleOf) request() *hizov1.RoleRequest {
+	return &hizov1.RoleRequest{Role: c.Role, Name: c.Name, Vault: c.Vault, Path: c.Path}
 }
 
 type grantCmd struct{ roleOf }
 
 func (c *grantCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Identities().GrantRole(s.Ctx, &hizov1.RoleRequest{Role: c.Role, Name: c.Name})
-	return showRoles(s, c.Name, r, err)
+	r, err := cl.Identities().GrantRole(s.Ctx, c.request())
+	return c.show(s, r, err)
 }
 
 type revokeCmd struct{ roleOf }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Identities().RevokeRole(s.Ctx, &hizov1.RoleRequest{Role: c.Role, Name: c.Name})
-	return showRoles(s, c.Name, r, err)
+	r, err := cl.Identities().RevokeRole(s.Ctx, c.request())
+	return c.show(s, r, err)
 }
 
-// showRoles prints the roles that a user has after a change, or returns err if the change failed.
-func showRoles(s *cli.Session, user string, r *hizov1.RoleResponse, err error) error {
-	return s.ShowResult(r, err, cli.Pair("roles of "+user, cli.OrDash(strings.Join(r.GetRoles(), ", "))))
+// show prints the roles that the principal has after a change, or returns err if the change failed.
+func (c *roleOf) show(s *cli.Session, r *hizov1.RoleResponse, err error) error {
+	label := "roles of " + c.Name
+	if c.Vault != "" {
+		label += " in " + c.Vault
+	}
+	return s.ShowResult(r, err, cli.Pair(label, cli.OrDash(strings.Join(r.GetRoles(), ", "))))
 }
 
-type listCmd struct{}
+type listCmd struct {
+	Vault string `placeholder:"VAULT" help:"List only the roles that were granted in this vault."`
+}
 
-func (listCmd) Run(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
-	t := cli.Table{Head: []string{"ROLE", "PRINCIPAL", "BY", "SINCE"}}
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{Vault: c.Vault})
+	t := cli.Table{Head: []string{"ROLE", "PRINCIPAL", "SCOPE", "BY", "SINCE"}}
 	for _, b := range l.GetBindings() {
-		t.Add(b.GetRole(), b.GetPrincipal(), cli.OrDash(b.GetBy()), cli.FormatTime(b.GetCreatedUnix()))
+		t.Add(b.GetRole(), b.GetPrincipal(), cmp.Or(identities.Scope(b), "(cluster)"), cli.OrDash(b.GetBy()),
+			cli.FormatTime(b.GetCreatedUnix()))
 	}
 	return s.ShowResult(l, err, t)
 }

@@ -28,13 +28,18 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 			vaults = append(vaults, v.GetName())
 		}
 	}
-	found := &hizov1.ListConsumersResponse{}
+	found, denied := &hizov1.ListConsumersResponse{}, 0
 	for _, vault := range vaults {
 		request := &hizov1.ListConsumersRequest{
 			Vault: vault, Path: path, Prefix: path == "" || strings.HasSuffix(path, "/"),
 		}
 		for {
 			page, err := cl.Watches().ListConsumers(s.Ctx, request)
+			if c.Under.Text == "" && client.IsReason(err, hizov1.ReasonPermissionDenied) {
+				s.Note("the vault %s is left out: %v", vault, err)
+				denied++
+				break
+			}
 			if err != nil {
 				return err
 			}
@@ -47,6 +52,9 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 				break
 			}
 		}
+	}
+	if denied > 0 && denied == len(vaults) {
+		return &cli.ExitError{Code: cli.ExitRejected}
 	}
 	t := cli.Table{Head: []string{"SECRET", "VERSION", "CURRENT", "STATE", "PRINCIPAL", "CONSUMER", "SINCE", "SEEN"}}
 	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool {

@@ -150,6 +150,9 @@ func (p *importPlan) planVault(vault string) error {
 	}
 	p.vaults[vault] = true
 	_, err := p.cl.Secrets().List(p.s.Ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1})
+	if client.IsReason(err, hizov1.ReasonPermissionDenied) {
+		return nil // a Writer who is limited to a path cannot list the whole vault
+	}
 	if !client.IsReason(err, hizov1.ReasonNotFound) {
 		return err
 	}
@@ -230,6 +233,9 @@ func (p *importPlan) planVariables(
 				&hizov1.CreatePipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 			return err
 		}})
+	}
+	if client.IsReason(err, hizov1.ReasonPermissionDenied) {
+		return fmt.Errorf("%w; pass --no-pipeline to store only the values", err)
 	}
 	if err != nil {
 		return err

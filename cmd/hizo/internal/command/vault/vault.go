@@ -1,8 +1,11 @@
-// Package vault implements `hizo vault`, which manages vaults and their keys.
+// Package vault implements `hizo vault`, which manages vaults, their keys and their shares.
 package vault
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -12,8 +15,10 @@ import (
 // Cmd is `hizo vault`.
 type Cmd struct {
 	Create createCmd `cmd:"" help:"Create a vault, which has its own keys."`
-	List   listCmd   `cmd:"" help:"List vaults."`
+	List   listCmd   `cmd:"" help:"List the vaults in which you have a role."`
 
+	Delegate  delegateCmd  `cmd:"" help:"Let a vault have its own SecurityEngineers, or change its quota and allowlist."`
+	Share     shareCmd     `cmd:"" help:"Let the jobs of another vault use secrets, lease roles or upstreams."`
 	RotateKey rotateKeyCmd `cmd:"" name:"rotate-key" help:"Rotate a vault's key. Its data keys are re-encrypted in the background; values do not change."`
 }
 
@@ -26,11 +31,20 @@ func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(v, err, Table(v))
 }
 
-// Table formats vaults with one row each.
+// Table formats vaults with one row each. The columns for delegation appear only if one of the
+// vaults is delegated.
 func Table(all ...*hizov1.Vault) cli.Table {
 	t := cli.Table{Head: []string{"VAULT", "KEY GENERATION", "CREATED"}}
+	if slices.ContainsFunc(all, func(v *hizov1.Vault) bool { return v.GetQuotaPercent() != 0 }) {
+		t.Head = append(t.Head, "QUOTA", "ALLOW")
+	}
 	for _, v := range all {
-		t.Add(v.GetName(), fmt.Sprint(v.GetKeyGeneration()), cli.FormatTime(v.GetCreatedUnix()))
+		quota, allow := "-", "-"
+		if v.GetQuotaPercent() != 0 {
+			quota, allow = fmt.Sprint(v.GetQuotaPercent(), "%"), cmp.Or(strings.Join(v.GetAllow(), ", "), "nothing")
+		}
+		row := []string{v.GetName(), fmt.Sprint(v.GetKeyGeneration()), cli.FormatTime(v.GetCreatedUnix()), quota, allow}
+		t.Add(row[:len(t.Head)]...)
 	}
 	return t
 }
@@ -43,7 +57,7 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type rotateKeyCmd struct {
-	Name string `arg:"" help:"Name of the vault."`
+	Name string `arg:"" name:"vault" help:"Name of the vault."`
 }
 
 func (c *rotateKeyCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -4,7 +4,6 @@ package workload
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -23,24 +22,31 @@ type Cmd struct {
 	Stop     stopCmd     `cmd:"" help:"Disable a workload in an emergency. Revokes its leases and rotates the values it received, with no grace period."`
 }
 
+// workloadOf is the argument that names a command's workload.
+type workloadOf struct {
+	Name cli.WorkloadName `arg:"" name:"vault/name" help:"Name of the workload."`
+}
+
 type createCmd struct {
-	Name string `arg:"" help:"Name of the new workload."`
+	Name cli.WorkloadName `arg:"" name:"vault/name" help:"Name of the new workload, in the vault of its secrets."`
 }
 
 func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Identities().CreateWorkload(s.Ctx, &hizov1.CreateWorkloadRequest{Name: c.Name})
+	resp, err := cl.Identities().CreateWorkload(s.Ctx, &hizov1.CreateWorkloadRequest{Name: string(c.Name)})
 	return identities.Show(s, resp, err)
 }
 
-type listCmd struct{}
+type listCmd struct {
+	Vault string `arg:"" optional:"" help:"List only the workloads in this vault."`
+}
 
-func (listCmd) Run(s *cli.Session, cl *client.Client) error {
-	l, err := cl.Identities().ListWorkloads(s.Ctx, &hizov1.ListIdentitiesRequest{})
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Identities().ListWorkloads(s.Ctx, &hizov1.ListIdentitiesRequest{Vault: c.Vault})
 	return s.ShowResult(l, err, identities.Table(l.GetIdentities()...))
 }
 
 type secretIDCmd struct {
-	Name string       `arg:"" help:"Name of the workload."`
+	workloadOf
 	TTL  cli.Duration `placeholder:"DURATION" help:"How long the secret ID can be used (default 1h)."`
 	Uses *uint32      `placeholder:"N" help:"Number of logins that the secret ID allows (default 1). Increase it for Vault clients, which log in repeatedly."`
 	Out  string       `type:"path" placeholder:"FILE" help:"Write the secret ID into a new file that only its owner can read."`
@@ -50,7 +56,7 @@ func (c *secretIDCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := cli.CheckNew(c.Out); err != nil {
 		return err
 	}
-	req := &hizov1.CreateSecretIDRequest{Workload: c.Name, TtlSeconds: c.TTL.Seconds()}
+	req := &hizov1.CreateSecretIDRequest{Workload: string(c.Name), TtlSeconds: c.TTL.Seconds()}
 	if c.Uses != nil {
 		if req.Uses = *c.Uses; req.Uses == 0 {
 			return cli.UsageError(errors.New("--uses is 1 or more: no secret id works without limit"))
@@ -68,40 +74,31 @@ func (c *secretIDCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowSecretText(id, id.GetSecretId(), c.Out)
 }
 
-type disableCmd struct {
-	Name string `arg:"" help:"Name of the workload."`
-}
+type disableCmd struct{ workloadOf }
 
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: c.Name})
-	if err := identities.Show(s, resp, err); err != nil {
-		return err
-	}
-	return identities.ShowRemainingGrants(s, cl, resp.GetPrincipal())
-}
-
-type enableCmd struct {
-	Name string `arg:"" help:"Name of the workload."`
-}
-
-func (c *enableCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: c.Name, Enable: true})
+	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: string(c.Name)})
 	return identities.Show(s, resp, err)
 }
 
-type showCmd struct {
-	Name string `arg:"" help:"Name of the workload."`
+type enableCmd struct{ workloadOf }
+
+func (c *enableCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: string(c.Name), Enable: true})
+	return identities.Show(s, resp, err)
 }
 
+type showCmd struct{ workloadOf }
+
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
-	return identities.Describe(s, cl, "workload/"+strings.TrimPrefix(c.Name, "workload/"))
+	return identities.Describe(s, cl, c.Name.Principal())
 }
 
 type stopCmd struct {
-	Name string `arg:"" help:"Name of the workload."`
+	workloadOf
 	identities.StopFlags
 }
 
 func (c *stopCmd) Run(s *cli.Session, cl *client.Client) error {
-	return c.Stop(s, cl, "workload/"+strings.TrimPrefix(c.Name, "workload/"))
+	return c.Stop(s, cl, c.Name.Principal())
 }
