@@ -140,8 +140,8 @@ func flagNames(flags []*kong.Flag) (out []string) {
 	return out
 }
 
-// liveValues returns the completion candidates for a positional argument or a flag's value. Resource
-// names are fetched from the cluster, with a timeout of two seconds.
+// liveValues returns the completion candidates for a positional argument or a flag's value.
+// Resource names are fetched from the cluster, with a timeout of two seconds.
 func liveValues(s *cli.Session, p *kong.Value, last string) []string {
 	if p.Enum != "" {
 		return strings.Split(p.Enum, ",")
@@ -172,7 +172,7 @@ func liveValues(s *cli.Session, p *kong.Value, last string) []string {
 	return list(ctx, cl, last)
 }
 
-// The functions below return no candidates if a request fails, because completion cannot show errors.
+// The functions below return no candidates if a request fails: completion cannot show errors.
 
 func listVaults(ctx context.Context, cl *client.Client, _ string) (out []string) {
 	l, _ := cl.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{})

@@ -135,7 +135,8 @@ func testWithdrawn(s *stage) {
 func testTokens(s *stage) {
 	open := must(s.connect())
 	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
-	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(), &hizov1.CreateSecretIDRequest{Workload: "ml/" + s.name}))
+	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(),
+		&hizov1.CreateSecretIDRequest{Workload: "ml/" + s.name}))
 	auth := s.cfg.Cluster.Auth()
 	next := must(auth.LoginWorkload(s.Context(), &hizov1.LoginWorkloadRequest{
 		Workload: "ml/" + s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey(),

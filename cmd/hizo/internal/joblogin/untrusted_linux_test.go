@@ -90,7 +90,7 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &cli.Session{Flags: &cli.Globals{}}
-		byID := (&Job{Federated: login, SecretIDFile: file}).bySecretID(s)
+		byID := (&Job{LoginWorkload: "ml/w", Federated: login, SecretIDFile: file}).bySecretID(s)
 		_, byToken := (&Job{Federated: login}).checkedToken(t.Context(), s, client.Config{})
 		if got := fmt.Sprint(byID, byToken); strings.Count(got, want) != 2 || strings.Contains(got, credential) {
 			t.Errorf("got %s, want %s twice", got, want)
