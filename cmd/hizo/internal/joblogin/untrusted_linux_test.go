@@ -41,7 +41,7 @@ func TestUntrustedNamesTheFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, login := range []Job{
-			{}, {Cert: "cert", Key: link}, {LoginWorkload: "w", SecretIDFile: link},
+			{}, {Cert: "cert", Key: link}, {LoginWorkload: "ml/w", SecretIDFile: link},
 			{Federated: Federated{Kubernetes: true}}, {Federated: Federated{WorkloadToken: link}},
 		} {
 			s := &cli.Session{Flags: &cli.Globals{}}
@@ -90,7 +90,7 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &cli.Session{Flags: &cli.Globals{}}
-		byID := (&Job{Federated: login, SecretIDFile: file}).bySecretID(s)
+		byID := (&Job{LoginWorkload: "ml/w", Federated: login, SecretIDFile: file}).bySecretID(s)
 		_, byToken := (&Job{Federated: login}).checkedToken(t.Context(), s, client.Config{})
 		if got := fmt.Sprint(byID, byToken); strings.Count(got, want) != 2 || strings.Contains(got, credential) {
 			t.Errorf("got %s, want %s twice", got, want)
