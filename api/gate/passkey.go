@@ -42,7 +42,7 @@ const (
 // signs. They never contain a secret value.
 var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint",
-	"enable", "lift",
+	"enable", "lift", "resource", "with",
 }
 
 // signable holds the parts of a request that a passkey signs. The gate captures them early, because

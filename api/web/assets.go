@@ -29,7 +29,7 @@ func (h *handler) assetRoutes() {
 		_, _ = z.Write(plain)
 		_ = z.Close()
 		tag := fmt.Sprintf(`W/"%.12x"`, sha256.Sum256(plain))
-		h.mux.HandleFunc("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
+		h.handle("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", cmp.Or(assetTypes[path.Ext(entry.Name())], "text/plain; charset=utf-8"))
 			// always revalidate, because another node may run a different build
 			w.Header().Set("Cache-Control", "no-cache")

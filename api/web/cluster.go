@@ -111,6 +111,15 @@ func loadCluster(r *request) (page, error) {
 }
 
 func (v *clusterView) loadBackupsAndKeys(r *request) {
+	keys, err := hizov1.NewKeyServiceClient(r.conn).ListKeyRotations(r.ctx,
+		&hizov1.ListKeyRotationsRequest{After: new("")})
+	v.KeysErr = err
+	for _, k := range keys.GetRotations() {
+		v.Keys = append(v.Keys, keyRow{k})
+	}
+	if !v.Operator && !v.Engineer { // an Auditor cannot make the cluster contact the backup destination
+		return
+	}
 	// Use a short timeout, so that an unreachable backup destination does not hold up the page.
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Second)
 	defer cancel()
@@ -121,12 +130,6 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 	v.Destination, v.BackupsErr = backups.GetDestination(), err
 	for _, b := range backups.GetBackups()[:min(len(backups.GetBackups()), shownBackups)] {
 		v.Backups = append(v.Backups, backupRow{b})
-	}
-	keys, err := hizov1.NewKeyServiceClient(r.conn).ListKeyRotations(r.ctx,
-		&hizov1.ListKeyRotationsRequest{After: new("")})
-	v.KeysErr = err
-	for _, k := range keys.GetRotations() {
-		v.Keys = append(v.Keys, keyRow{k})
 	}
 }
 

@@ -14,7 +14,8 @@ type findView struct {
 	Text, Kind string
 	Kinds      []menuItem
 	Screens    map[string]string
-	Engineer   bool
+	Engineer   bool // in any vault
+	Auditor    bool
 }
 
 func loadFind(r *request) (page, error) {
@@ -23,7 +24,8 @@ func loadFind(r *request) (page, error) {
 		Text: text, Kind: kind, After: r.get("after"),
 	})
 	view := findView{
-		FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.hasRole("SecurityEngineer"),
+		FindResponse: found, Text: text, Kind: kind, Screens: findScreens,
+		Engineer: r.hasRoleAnywhere("SecurityEngineer"), Auditor: r.hasRole("Auditor"),
 	}
 	for _, k := range [][2]string{
 		{"", "All"}, {"pipeline", "Pipelines"}, {"secret", "Secrets"}, {"identity", "Identities"},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 )
 
 func (h *handler) identityRoutes() {
@@ -22,15 +23,16 @@ const (
 
 type identityView struct {
 	*hizov1.GetIdentityResponse
+	viewer
 	Name    string
-	User    string // user name without "user/"; empty for a workload
+	Stops   bool // whether the user can stop the identity
 	Self    bool
 	AllTime bool
 
 	Leases    *hizov1.ListLeasesResponse
 	LeasesErr error
 
-	Grants    *hizov1.ListGrantsResponse // loaded only for a disabled identity
+	Grants    *hizov1.ListGrantsResponse // loaded only for a disabled identity and a cluster-wide role
 	GrantsErr error
 
 	Given    []givenValue
@@ -66,15 +68,17 @@ func loadIdentity(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	v := &identityView{
-		GetIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all",
+	who, err := name.ParsePrincipal(shown.GetIdentity().GetPrincipal())
+	if err != nil {
+		return page{}, err
 	}
-	if user, ok := strings.CutPrefix(v.Name, "user/"); ok {
-		v.User, v.Self = user, v.Name == r.me.GetPrincipal()
+	v := &identityView{
+		GetIdentityResponse: shown, viewer: r.viewer, Name: who.String(), AllTime: r.get("since") == "all",
+		Stops: r.hasRoleIn(who.Vault(), "SecurityEngineer"), Self: who.String() == r.me.GetPrincipal(),
 	}
 	v.Leases, v.LeasesErr = hizov1.NewLeaseServiceClient(r.conn).List(r.ctx,
 		&hizov1.ListLeasesRequest{Identity: v.Name, Limit: identityLeases})
-	if shown.GetIdentity().GetDisabled() {
+	if shown.GetIdentity().GetDisabled() && r.Sees("") {
 		v.Grants, v.GrantsErr = hizov1.NewIdentityServiceClient(r.conn).ListGrants(r.ctx,
 			&hizov1.ListGrantsRequest{Principal: v.Name})
 	}

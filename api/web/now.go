@@ -21,6 +21,8 @@ type nowView struct {
 	// time of the overview in Unix seconds; rounded down to the minute to avoid needless live
 	// updates
 	Looked      int64
+	HasRole     bool
+	Creates     bool // whether the user can create pipelines
 	Pipelines   *hizov1.ListPipelinesResponse
 	PipelineErr error
 }
@@ -37,6 +39,8 @@ func loadNow(r *request) (page, error) {
 		return page{}, err
 	}
 	view := nowView{GetOverviewResponse: now, Looked: now.TimeUnix - now.TimeUnix%60}
+	view.HasRole = len(r.me.GetRoles())+len(r.me.GetVaultRoles()) > 0
+	view.Creates = r.hasRoleAnywhere("SecurityEngineer", "PipelineOwner")
 	for _, item := range now.Items {
 		view.Lines = append(view.Lines, nowLineOf(item))
 	}

@@ -26,8 +26,10 @@ func (h *handler) pipelineRoutes() {
 // pipelineView is the data of the Pipeline screen.
 type pipelineView struct {
 	*hizov1.CheckPipelineResponse
+	viewer
 	Name, Me string
 	Engineer bool
+	Owner    bool // also true for a SecurityEngineer
 
 	// Asked holds the values that prefill the form for granting access. They come from the query
 	// parameters of an access request link.
@@ -35,7 +37,10 @@ type pipelineView struct {
 }
 
 func newPipelineView(r *request, p name.PipelineName) *pipelineView {
-	return &pipelineView{Name: p.String(), Me: r.me.GetPrincipal(), Engineer: r.hasRole("SecurityEngineer")}
+	return &pipelineView{
+		viewer: r.viewer, Name: p.String(), Me: r.me.GetPrincipal(), Engineer: r.hasRoleIn(p.Vault, "SecurityEngineer"),
+		Owner: r.hasRoleIn(p.Vault, "SecurityEngineer", "PipelineOwner"),
+	}
 }
 
 func loadPipeline(r *request) (page, error) {
@@ -85,10 +90,11 @@ func (v *pipelineView) Depends() bool {
 	})
 }
 
-// SecretOf returns the VAULT/PATH of a secret reference, or "" for any other source.
-func (*pipelineView) SecretOf(source string) string {
+// SecretOf returns the VAULT/PATH of a secret reference. It returns "" for any other source, and if
+// the user cannot see the secret's screen.
+func (v *pipelineView) SecretOf(source string) string {
 	ref, err := name.ParseGrant(source)
-	if err != nil {
+	if err != nil || !v.Sees(ref.Vault) {
 		return ""
 	}
 	return ref.Resource.String()

@@ -58,19 +58,20 @@ func (r *request) menu() (items []menuItem) {
 	if here == "/find" {
 		here = "/" + r.get("kind")
 	}
-	add := func(text, address, screen string, roles ...string) {
-		if len(roles) == 0 || r.hasRole(roles...) {
+	add := func(text, address, screen string, shown bool) {
+		if shown {
 			items = append(items, menuItem{
 				text, address, r.URL.Path == screen || screen != "/" && strings.HasPrefix(here, screen),
 			})
 		}
 	}
-	add("Now", "/", "/")
-	add("Pipelines", link("/find", "kind", "pipeline"), "/pipeline", "SecurityEngineer", "PipelineOwner")
-	add("Secrets", link("/find", "kind", "secret"), "/secret", "SecurityEngineer", "PipelineOwner")
-	add("Identities", link("/find", "kind", "identity"), "/identity", "SecurityEngineer")
-	add("Log", "/log", "/log", "Auditor")
-	add("Cluster", "/cluster", "/cluster", "SecurityEngineer", "Operator")
+	metadata := r.hasRoleAnywhere("SecurityEngineer", "Auditor")
+	add("Now", "/", "/", true)
+	add("Pipelines", link("/find", "kind", "pipeline"), "/pipeline", metadata || r.hasRoleAnywhere("PipelineOwner"))
+	add("Secrets", link("/find", "kind", "secret"), "/secret", metadata || r.hasRoleAnywhere("PipelineOwner", "Writer"))
+	add("Identities", link("/find", "kind", "identity"), "/identity", metadata)
+	add("Log", "/log", "/log", r.hasRole("Auditor"))
+	add("Cluster", "/cluster", "/cluster", r.hasRole("SecurityEngineer", "Operator", "Auditor"))
 	return items
 }
 

@@ -3,7 +3,6 @@ package web
 import (
 	"context"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -19,12 +18,12 @@ const requestField = "request-id"
 // request is a browser's HTTP request, plus what a screen needs to call the services.
 type request struct {
 	*http.Request
-	h    *handler
-	w    http.ResponseWriter
-	conn grpc.ClientConnInterface
-	ctx  context.Context        // context for RPCs; carries the session token and the form's request ID
-	id   uuid.UUID              // request ID of the form; zero if there is none
-	me   *hizov1.WhoAmIResponse // logged-in user, or nil
+	h      *handler
+	w      http.ResponseWriter
+	conn   grpc.ClientConnInterface
+	ctx    context.Context // context for RPCs; carries the session token and the form's request ID
+	id     uuid.UUID       // request ID of the form; zero if there is none
+	viewer                 // its field `me` is nil without a login
 	// whether this is an automatic update of an open screen, rather than a user action
 	live bool
 
@@ -55,12 +54,6 @@ func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request,
 
 // get returns a form field or query parameter, without surrounding white space.
 func (r *request) get(name string) string { return strings.TrimSpace(r.Form.Get(name)) }
-
-// hasRole reports whether the user has one of the roles. The result only decides what the UI shows.
-// The services enforce permissions.
-func (r *request) hasRole(roles ...string) bool {
-	return slices.ContainsFunc(r.me.GetRoles(), func(role string) bool { return slices.Contains(roles, role) })
-}
 
 // wantsJSON reports whether the request comes from the page's script, which expects JSON instead of
 // HTML.

@@ -2,6 +2,7 @@ package web
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
@@ -29,8 +30,12 @@ func (h *handler) secretRoutes() {
 // secretView is the data of the Secret screen. Each section has its own error, so that one failure
 // does not hide the others.
 type secretView struct {
+	viewer
 	Name     string
-	Engineer bool
+	Engineer bool                     // in the secret's vault
+	Writes   bool                     // also true for a SecurityEngineer
+	Metadata bool                     // whether the user can see the rotation, and who has access
+	Watches  bool                     // whether the user's roles or a policy might allow listing the consumers
 	Versions *hizov1.VersionsResponse // newest first
 
 	Rotation     *hizov1.Rotation // nil if the secret has no rotation
@@ -54,39 +59,52 @@ func loadSecret(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	v := &secretView{Name: of.String(), Engineer: r.hasRole("SecurityEngineer")}
+	v := &secretView{
+		viewer: r.viewer, Name: of.String(), Engineer: r.hasRoleIn(of.Vault, "SecurityEngineer"),
+		Metadata: r.Sees(of.Vault),
+	}
+	v.Writes, v.Watches = v.Engineer || r.isWriterOf(of), v.Metadata || r.hasRoleIn(of.Vault, "PipelineOwner")
 	secrets := hizov1.NewSecretServiceClient(r.conn)
 	if v.Versions, err = secrets.Versions(r.ctx, &hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path}); err != nil {
 		// Show the rotation even if the secret has no version yet. The rotation may be failing to
 		// create the first version.
-		if reasonOf(err) == hizov1.ReasonNotFound && v.Engineer {
+		if reasonOf(err) == hizov1.ReasonNotFound && v.Metadata {
 			v.loadRotation(r, of)
 		}
 		if v.Rotation == nil {
 			return page{}, err
 		}
-	} else if v.Engineer {
+	} else if v.Metadata {
 		v.loadRotation(r, of)
 	}
 	slices.SortFunc(v.Versions.GetItems(), func(a, b *hizov1.VersionsResponse_Item) int {
 		return int(b.Version) - int(a.Version)
 	})
-	v.Consumers, v.ConsumersErr = secretConsumers(r, of)
-	if v.Engineer && !r.live {
+	commands := []string{command("hizo secret versions", v.Name)}
+	if v.Watches {
+		v.Consumers, v.ConsumersErr = secretConsumers(r, of)
+		commands = append(commands, command("hizo secret consumers", v.Name))
+	}
+	if v.Writes && !r.live {
 		v.Fields, v.FieldsErr = secrets.Fields(r.ctx, &hizov1.FieldsRequest{
 			Refs: []*hizov1.FieldsRequest_Ref{{Vault: of.Vault, Path: of.Path}},
 		})
+	}
+	if v.Metadata && !r.live {
 		v.Access, v.AccessErr = hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx,
 			&hizov1.WhoCanRequest{Resource: v.Name})
 		v.Given, v.GivenErr = hizov1.NewAuditServiceClient(r.conn).Who(r.ctx,
 			&hizov1.WhoRequest{Resource: v.Name, Limit: secretReleases})
 	}
-	commands := []string{command("hizo secret versions", v.Name), command("hizo secret consumers", v.Name)}
 	if v.Engineer {
 		commands = append(commands, command("hizo secret get", v.Name, "--field", "FIELD", "--reason", "REASON"),
-			command("hizo secret set", v.Name, "FIELD"),
-			command("hizo rotation run", v.Name, "--wait"), command("hizo policy who", v.Name),
-			command("hizo audit who", v.Name))
+			command("hizo rotation run", v.Name, "--wait"))
+	}
+	if v.Writes {
+		commands = append(commands, command("hizo secret set", v.Name, "FIELD"))
+	}
+	if v.Metadata {
+		commands = append(commands, command("hizo policy who", v.Name), command("hizo audit who", v.Name))
 	}
 	return page{
 		Title: "Secret " + v.Name, Question: "Who can get this value and why, who has it, and is it changing?",
@@ -112,6 +130,43 @@ func (v *secretView) loadRotation(r *request, of name.Resource) {
 		}
 	}
 }
+
+// accessRow is a row of the table "Who can get it".
+type accessRow struct {
+	*hizov1.AccessPath
+	Address string // URL of the principal's screen; empty if there is none that the user can see
+	// for a role in a vault: that vault, and the path to which the role is limited, if any
+	Vault, Path string
+	Revocable   bool // whether the user can end this access
+}
+
+func (v viewer) accessRows(paths []*hizov1.AccessPath, secret string) (rows []accessRow) {
+	for _, p := range paths {
+		row, decides := accessRow{AccessPath: p}, ""
+		if who, err := name.ParsePrincipal(p.Principal); err == nil && v.Sees(who.Vault()) {
+			row.Address = link("/identity", "name", p.Principal)
+		}
+		switch i := strings.LastIndex(p.RevokeCommand, " --vault "); {
+		case p.Kind == "role" && i >= 0:
+			row.Vault = name.VaultOf(secret)
+			_, row.Path, _ = strings.Cut(p.RevokeCommand[i:], " --path ")
+			decides = row.Vault
+		case p.Kind == "pipeline":
+			decides = name.VaultOf(p.Name)
+		case p.Kind == "share":
+			decides = name.VaultOf(secret)
+		}
+		row.Revocable = v.hasRoleIn(decides, "SecurityEngineer")
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// Paths returns the ways in which the secret can be accessed.
+func (v *secretView) Paths() []accessRow { return v.accessRows(v.Access.GetPaths(), v.Name) }
+
+// PutsPolicies reports whether the user can change policies, which are cluster-wide.
+func (v *secretView) PutsPolicies() bool { return v.hasRole("SecurityEngineer") }
 
 type secretStep struct {
 	stage         string // stage of the rotation during which this step runs

@@ -104,13 +104,16 @@ func secretGrant(r *request, of name.Resource) (outcome, error) {
 	})
 }
 
-// secretRevokeAccess revokes access to a secret by removing the role, policy or pipeline variables
-// that grant it.
+// secretRevokeAccess revokes access to a secret by removing the role, policy, share or pipeline
+// variables that grant it.
 func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 	switch by := r.get("by"); r.get("kind") {
 	case "role":
 		_, err = hizov1.NewIdentityServiceClient(r.conn).RevokeRole(r.ctx,
-			&hizov1.RoleRequest{Role: by, Name: r.get("principal")})
+			&hizov1.RoleRequest{Role: by, Name: r.get("principal"), Vault: r.get("vault"), Path: r.get("path")})
+	case "share":
+		_, err = hizov1.NewVaultServiceClient(r.conn).RemoveShare(r.ctx,
+			&hizov1.ShareRequest{Resource: r.get("shared"), With: by})
 	case "policy":
 		_, err = hizov1.NewPolicyServiceClient(r.conn).DeletePolicy(r.ctx, &hizov1.DeletePolicyRequest{Name: by})
 	case "pipeline":
@@ -119,7 +122,7 @@ func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 			Vault: vault, Name: pipeline, Unset: strings.Fields(r.get("variables")),
 		})
 	default:
-		err = invalid("Choose a role, a policy or a pipeline.")
+		err = invalid("Choose a role, a policy, a share or a pipeline.")
 	}
 	return outcomeOf(err, "Taken away. Anyone who was given the value still knows it, until you rotate it.")
 }
@@ -128,7 +131,7 @@ func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 type secretDraft struct {
 	Name, Policy, Text string
 	Replaces           bool
-	Changes            []*hizov1.AccessPath
+	Changes            []accessRow
 	More               bool
 }
 
@@ -144,7 +147,7 @@ func secretDryRunPolicy(r *request, of name.Resource) (outcome, error) {
 	if d.Replaces = err == nil; err != nil && reasonOf(err) != hizov1.ReasonNotFound {
 		return outcome{}, err
 	}
-	d.Changes = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool { return p.Change == "" })
+	d.Changes = slices.DeleteFunc(r.accessRows(who.Paths, d.Name), func(p accessRow) bool { return p.Change == "" })
 	d.More = who.Omitted > 0 && len(d.Changes) == len(who.Paths)
 	return outcome{Block: "secret-draft", Data: d}, nil
 }
@@ -197,7 +200,10 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 		return c.Version != version
 	})
 	impact.Paths = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool {
-		return p.Kind == "role" || len(p.References) > 0 && !slices.ContainsFunc(p.References, func(text string) bool {
+		if p.Kind == "role" || p.Kind == "share" {
+			return p.Kind == "role"
+		}
+		return len(p.References) > 0 && !slices.ContainsFunc(p.References, func(text string) bool {
 			ref, _ := name.ParseGrant(text)
 			return cmp.Or(uint32(ref.Version), versions.Current) == version
 		})

@@ -46,6 +46,7 @@ type handler struct {
 	Options
 	conn      grpc.ClientConnInterface
 	mux       *http.ServeMux
+	patterns  []string // all routes of mux; a test checks that each keeps teams apart
 	origins   http.CrossOriginProtection
 	templates *template.Template
 	screens   map[string]screen // keyed by URL path
@@ -98,10 +99,16 @@ func isPageLoad(r *http.Request) bool {
 		r.Header.Get("Sec-Fetch-Dest") == "document" && r.Header.Get("Sec-Purpose") == ""
 }
 
+// handle registers a route.
+func (h *handler) handle(pattern string, serve http.HandlerFunc) {
+	h.patterns = append(h.patterns, pattern)
+	h.mux.Handle(pattern, serve)
+}
+
 // handleRaw registers a handler that writes its own response. It does not check the session. If
 // serve returns an error, the error page is shown.
 func (h *handler) handleRaw(pattern string, serve func(http.ResponseWriter, *request) error) {
-	h.mux.HandleFunc(pattern, func(w http.ResponseWriter, in *http.Request) {
+	h.handle(pattern, func(w http.ResponseWriter, in *http.Request) {
 		r, err := h.newRequest(w, in)
 		if err == nil {
 			err = serve(w, r)

@@ -50,6 +50,51 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	return nil
 }
 
+// Home returns the vault of the workload, or of the pipeline that a user runs.
+func (in *Injectable) Home() string { return in.home }
+
+// Shares returns the shares through which the caller might inject secrets of other vaults. The
+// attempt then depends on the vaults that could add or remove such a share. If `open` is true, any
+// other vault could add one too. The result must not authorize anything.
+func (in *Injectable) Shares(a *gate.Attempt) (shares []fsm.ShareName, open bool) {
+	named, vaults := slices.Clone(in.scopes.Secrets), slices.Clone(in.scopes.Vaults)
+	for _, ref := range SecretReferences(in.run) {
+		named = append(named, ref.Resource)
+	}
+	for _, secret := range named {
+		vaults = append(vaults, secret.Vault)
+	}
+	if in.scopes.All {
+		for _, share := range a.Store.SharesReceived(in.home) {
+			vaults = append(vaults, share.Vault)
+		}
+	}
+	slices.Sort(vaults)
+	vaults = slices.DeleteFunc(slices.Compact(vaults), func(vault string) bool { return vault == in.home })
+	if len(vaults) == 0 {
+		return nil, in.scopes.All
+	}
+	for _, vault := range vaults {
+		a.DependOn(fsm.ObjVaultGrants(vault))
+	}
+	for _, share := range a.Store.SharesReceived(in.home) {
+		wanted := in.scopes.All || slices.Contains(in.scopes.Vaults, share.Vault) ||
+			slices.Contains(named, name.Resource{Vault: share.Vault, Path: share.Name})
+		if slices.Contains(vaults, share.Vault) && (share.Kind == fsm.ShareVault || share.Kind == fsm.ShareSecret && wanted) {
+			shares = append(shares, share)
+		}
+	}
+	return shares, in.scopes.All
+}
+
+// Unshared returns the references of the caller's pipeline that lead to another vault without a
+// share. The attempt depends on the result.
+func (in *Injectable) Unshared(a *gate.Attempt) []string {
+	return slices.DeleteFunc(References(&in.run.Pipeline), func(reference string) bool {
+		return CheckShared(a, reference, in.home) == nil
+	})
+}
+
 // Candidates yields, in order, each secret that the caller might be allowed to inject, with the
 // name of its vault. The `after` argument is a pagination cursor of the form VAULT/PATH. Iteration
 // stops when ctx is done.

@@ -19,7 +19,7 @@ import (
 
 // This file rejects audit queries with a mistyped name. Such a query would find nothing, and the
 // auditor would wrongly conclude that no access took place. A name is valid if it occurs in the
-// cluster's state or in any audit record.
+// cluster's state or in any audit record. For a team, only the names in its own vaults count.
 
 // maxCandidates limits the names of one kind that are searched for a spelling suggestion.
 const maxCandidates = 10_000
@@ -97,7 +97,9 @@ func (q *auditRequest) isPrincipal(principal string) (ok bool) {
 	case "user":
 		_, ok = q.Store.User(who)
 	case "workload":
-		_, ok = q.Store.Workload(who)
+		if q.vaults.Has(name.VaultOf(who)) {
+			_, ok = q.Store.Workload(who)
+		}
 	case "node":
 		_, ok = q.Store.Member(who)
 	}
@@ -108,39 +110,50 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 	if principal == "" || q.isPrincipal(principal) {
 		return nil
 	}
-	return q.checkInLog("principal", principal, fsm.AuditQuery{Principals: []string{principal}},
-		func() (near []string) {
-			all := q.principals()
-			if strings.Contains(principal, "/") {
-				return all
+	query := fsm.AuditQuery{Principals: []string{principal}}
+	if !q.clusterWide() { // a team knows another vault's workload only if it received a shared value
+		query.Resources, query.Actions, query.Where = q.ownValues(), auditquery.ReleaseActions(), auditquery.IsRelease
+	}
+	return q.checkInLog("principal", principal, query, func() (near []string) {
+		// The caller may have omitted the kind or the vault, so also compare the names without them.
+		byName := map[string][]string{}
+		for _, p := range q.principals() {
+			for rest, more := p, true; more; _, rest, more = strings.Cut(rest, "/") {
+				byName[rest] = append(byName[rest], p)
 			}
-			// The caller omitted the "user/" or "workload/" prefix, so compare the names without
-			// it.
-			byName := map[string][]string{}
-			for _, p := range all {
-				who := p[strings.IndexByte(p, '/')+1:]
-				byName[who] = append(byName[who], p)
-			}
-			names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
-			for _, who := range names {
-				near = append(near, byName[who]...)
-			}
-			return near
-		})
+		}
+		names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
+		for _, who := range names {
+			near = append(near, byName[who]...)
+		}
+		return near
+	})
 }
 
-func (q *auditRequest) principals() []string {
-	all := []string{"anonymous"}
+// principals returns the spelling candidates for a principal. A team gets only its own workloads,
+// and the users who have a role in its vaults.
+func (q *auditRequest) principals() (all []string) {
+	for n := range gate.InVaults(q.vaults, "", q.Store.WorkloadsAfter) {
+		if all = append(all, "workload/"+n); len(all) > maxCandidates {
+			break
+		}
+	}
+	if !q.clusterWide() {
+		for _, vault := range q.vaults {
+			for _, b := range q.Store.VaultBindings(vault) {
+				if strings.HasPrefix(b.Principal, "user/") {
+					all = append(all, b.Principal)
+				}
+			}
+		}
+		return all
+	}
+	all = append(all, "anonymous")
 	for _, m := range q.Store.Members() {
 		all = append(all, "node/"+m.ID)
 	}
 	for _, u := range q.Store.UsersAfter("") {
-		if all = append(all, "user/"+u.Name); len(all) > maxCandidates {
-			break
-		}
-	}
-	for _, w := range q.Store.WorkloadsAfter("", "") {
-		if all = append(all, "workload/"+w.Name); len(all) > 2*maxCandidates {
+		if all = append(all, "user/"+u.Name); len(all) > 2*maxCandidates {
 			break
 		}
 	}
@@ -167,9 +180,12 @@ func (q *auditRequest) resourcesNear(resource string) (all []string) {
 			return []string{rest}
 		}
 	}
-	var vaults []string
-	for _, v := range q.Store.Vaults() {
-		vaults = append(vaults, v.Name)
+	vaults := []string(q.vaults)
+	if q.clusterWide() {
+		vaults = nil
+		for _, v := range q.Store.Vaults() {
+			vaults = append(vaults, v.Name)
+		}
 	}
 	vault, _, _ := strings.Cut(resource, "/")
 	if vaults, _ = name.Nearest(vault, vaults); len(vaults) == 0 {
@@ -197,10 +213,13 @@ func (q *auditRequest) checkResource(resource string) error {
 		return nil
 	}
 	return q.checkInLog("resource", resource, fsm.AuditQuery{Resources: []string{resource}}, func() []string {
-		if vault == "user" || vault == "workload" || vault == "node" {
-			return q.principals()
+		if vault != "user" && vault != "workload" && vault != "node" {
+			return q.resourcesNear(resource)
 		}
-		return q.resourcesNear(resource)
+		if isVault {
+			return append(q.principals(), q.resourcesNear(resource)...)
+		}
+		return q.principals()
 	})
 }
 

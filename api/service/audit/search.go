@@ -38,6 +38,8 @@ type auditRequest struct {
 	gate *gate.Gate
 	call gate.Call
 	req  pagedRequest
+	// the vaults whose values and workloads the caller may ask about; never empty
+	vaults gate.Vaults
 }
 
 // clientClockAhead is the tolerated clock skew: how far a query's start time may be ahead of
@@ -47,7 +49,7 @@ const clientClockAhead = 5 * time.Minute
 // beginRequest authorizes and audits a query. It also checks the length of the given filter
 // strings.
 func (s *Service) beginRequest(
-	ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string,
+	ctx context.Context, t gate.Subject, detail string, req pagedRequest, continuation []byte, filters ...string,
 ) (*auditRequest, error) {
 	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
 		return nil, apierror.Invalid("filter", "no record has so long a text")
@@ -56,17 +58,40 @@ func (s *Service) beginRequest(
 		return nil, apierror.Invalid("until_unix_ms",
 			"no time lies between since and until: until must be later, and a day stands for its beginning")
 	}
-	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
+	call := gate.Call{Subjects: []gate.Subject{t}, Detail: detail}
 	res, err := s.gate.Continue(ctx, call, req, continuation)
-	if since := req.GetSinceUnixMs(); err == nil && since > res.Now+clientClockAhead.Milliseconds() {
+	if err != nil {
+		return nil, err
+	}
+	if since := req.GetSinceUnixMs(); since > res.Now+clientClockAhead.Milliseconds() {
 		// Reject a start time in the future, unless some records are dated that late. Such records
 		// exist if the cluster's clock was once ahead.
 		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 {
-			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s",
+			return nil, apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s",
 				request.FormatTime(since), request.FormatTime(res.Now))
 		}
 	}
-	return &auditRequest{Result: res, ctx: ctx, gate: s.gate, call: call, req: req}, err
+	vaults, err := res.Vaults(t.Action, "")
+	if err == nil && len(vaults) == 0 {
+		err = apierror.New(hizov1.ReasonSuperseded) // the caller's role was revoked meanwhile
+	}
+	return &auditRequest{Result: res, ctx: ctx, gate: s.gate, call: call, req: req, vaults: vaults}, err
+}
+
+// clusterWide reports whether the caller may ask about all vaults.
+func (q *auditRequest) clusterWide() bool { return q.vaults.Has("") }
+
+// ownValues returns the resource filter for the values in the caller's vaults. Use it only to search
+// for releases. Other records can have a principal as their resource, which matches the filter of a
+// vault named "user" or "workload".
+func (q *auditRequest) ownValues() (prefixes []string) {
+	if q.clusterWide() {
+		return nil
+	}
+	for _, vault := range q.vaults {
+		prefixes = append(prefixes, vault+"/")
+	}
+	return prefixes
 }
 
 func (q *auditRequest) recheck() (*gate.Attempt, error) {
@@ -164,8 +189,8 @@ func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
 func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
-	q, err := s.beginRequest(ctx, policy.AuditRead, "search", req, asked.GetContinuation(), req.Principal, req.Resource,
-		req.Action, req.Decision, req.Claim, req.AsPipeline)
+	q, err := s.beginRequest(ctx, gate.OnSystem(policy.AuditRead), "search", req, asked.GetContinuation(),
+		req.Principal, req.Resource, req.Action, req.Decision, req.Claim, req.AsPipeline)
 	if err != nil {
 		return nil, err
 	}

@@ -12,10 +12,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/auditquery"
 	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -24,22 +26,27 @@ import (
 const longestLogin = 24 * time.Hour
 
 // What lists the secret values that a principal received. Each value appears at most once per page.
+//
+// A vault's SecurityEngineer sees everything that the vault's workloads received. For a user or a
+// node, they see only the values of their own vaults.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
 	if req.Principal == "" || strings.HasSuffix(req.Principal, "/") {
-		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/NAME")
+		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/VAULT/NAME")
 	}
-	action := policy.AuditReleases
+	who, _ := name.ParsePrincipal(req.Principal) // checkPrincipal reports an invalid name
+	t := gate.OnVault(policy.AuditReleases, who.Vault())
+	t.Name = "" // the record's detail names the principal
 	// filtering by claim reads the encrypted part of audit records, which needs this permission
 	if req.Claim != "" {
-		action = policy.AuditRead
+		t = gate.OnSystem(policy.AuditRead)
 	}
 	detail := "what a principal got" // omit the caller's input, which may be a secret pasted by mistake
 	if kind, _, _ := strings.Cut(req.Principal, "/"); kind == "user" || kind == "workload" || kind == "node" {
 		detail = fmt.Sprintf("what %+.100q got", req.Principal)
 	}
-	q, err := s.beginRequest(ctx, action, detail, req, asked.GetContinuation(), req.Principal, req.Claim)
+	q, err := s.beginRequest(ctx, t, detail, req, asked.GetContinuation(), req.Principal, req.Claim)
 	if err == nil && req.Before == 0 {
 		err = q.checkPrincipal(req.Principal)
 	}
@@ -56,6 +63,9 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin,
 			auditquery.HowRotation),
 	}
+	if who.Vault() == "" {
+		query.Resources = q.ownValues()
+	}
 	since, until := q.loginTimeRange(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
 	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store,
@@ -63,6 +73,11 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		r := auditquery.ParseRelease(rec)
 		if r == nil || r.How == auditquery.HowCompare {
 			return nil, nil
+		}
+		foreign := !q.vaults.Has(name.VaultOf(r.Resource))
+		if upstream := auditquery.UpstreamOf(r.Detail); foreign && upstream != "" {
+			// Only the upstream was shared, not the name of its credential.
+			r.Resource, r.Field, r.Version = upstream, "", 0
 		}
 		key := fmt.Sprintf("%s@%d#%s:%s", r.Resource, r.Version, r.Field, r.Id)
 		if seen[key] {
@@ -80,6 +95,9 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		switch {
 		case isLease(r):
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
+		case foreign: // the value's history belongs to the other vault
+			v.State, v.Remedy, v.Why = "unknown", "replace",
+				"it was shared by the vault "+name.VaultOf(r.Resource)+": tell a SecurityEngineer there"
 		case r.How == auditquery.HowOpen:
 			v.State, v.Remedy, v.Why = "unknown", "replace",
 				"an encrypted variable works until it is changed where it is checked"
@@ -163,7 +181,8 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
 	for _, v := range values {
-		if v.State == "unknown" && !isLease(v.Last) && v.Last.How != auditquery.HowOpen {
+		if v.State == "unknown" && !isLease(v.Last) && v.Last.How != auditquery.HowOpen &&
+			q.vaults.Has(name.VaultOf(v.Last.Resource)) {
 			open, retired[v.Last.Resource] = append(open, v), nil
 		}
 	}

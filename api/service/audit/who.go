@@ -18,6 +18,7 @@ import (
 )
 
 // Who lists who received a secret, a lease role's credentials, or a pipeline's encrypted variables.
+// That includes the jobs of other vaults that received the value through a share.
 func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.WhoResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -29,7 +30,8 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	if req.Field != "" {
 		detail += ", one field" // omit the field name, which may be a secret pasted by mistake
 	}
-	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal,
+	t := gate.Subject{Action: policy.AuditReleases, Resource: policy.Vault(of.Vault)}
+	q, err := s.beginRequest(ctx, t, detail, req, asked.GetContinuation(), req.Field, req.Principal,
 		strings.Join(req.How, ","))
 	if err == nil && req.Before == 0 {
 		err = q.checkWho(req)
@@ -58,6 +60,9 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 				r.How == auditquery.HowBackup && rec.Time < stored, r.How != auditquery.HowBackup && req.Version != 0 &&
 					r.Version == 0:
 				return nil, nil
+			}
+			if r.How == auditquery.HowBackup && !q.clusterWide() {
+				r.Detail = "" // it describes the backup of the whole cluster
 			}
 			whole := s.recordToProto(q.Result, rec)
 			r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason

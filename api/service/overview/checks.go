@@ -77,7 +77,11 @@ func (s *survey) checkNodes() error {
 }
 
 func (s *survey) checkRotations() error {
-	for _, r := range s.Store.RotationsAfter("", "") {
+	vaults := s.vaults(policy.RotationList)
+	if len(vaults) == 0 {
+		return errHidden
+	}
+	for _, r := range gate.InVaults(vaults, "", s.Store.RotationsAfter) {
 		name, graceEnds := r.Vault+"/"+r.Path, r.Attempt.Promoted+r.Grace
 		status := "hizo rotation status " + name
 		switch {
@@ -113,23 +117,19 @@ func (s *survey) checkLeases() error {
 	return nil
 }
 
-func (s *survey) checkPipelines() (err error) {
-	for name, p := range s.pipelinesAfter("") {
+func (s *survey) checkPipelines() error {
+	vaults := s.vaults(policy.PipelineShow)
+	if len(vaults) == 0 {
+		return errHidden
+	}
+	for name, p := range gate.InVaults(vaults, "", s.Store.PipelinesAfter) {
 		items := []*attention.Item{s.unreadyPipeline(name, &p)}
 		for _, v := range p.Variables {
 			items = append(items, s.expiringVariable(name, v))
 		}
-		for _, item := range items {
-			switch {
-			case item == nil:
-			case s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}):
-				s.add(item)
-			default:
-				err = errHidden
-			}
-		}
+		s.add(slices.DeleteFunc(items, func(item *attention.Item) bool { return item == nil })...)
 	}
-	return err
+	return nil
 }
 
 func (s *survey) expiringVariable(pipeline string, v fsm.PipelineVariable) *attention.Item {

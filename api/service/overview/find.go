@@ -92,19 +92,55 @@ func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) 
 		return lists, nil
 	}
 	for _, vault := range s.reachableVaults() {
-		switch {
-		case s.mayDo(gate.OnVault(policy.List, vault)):
-			lists = append(lists,
-				nameList{"secret", vault + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
-					read := func(after string) []fsm.Secret { return s.Store.Secrets(vault, "", after, scanBatch) }
-					return inBatches(after, read, func(sec fsm.Secret) string { return sec.Path })
-				})})
-		case len(closed) < findPage && s.mayDo(gate.OnVault(policy.VaultList, vault)):
+		folders := s.listableFolders(vault)
+		for _, folder := range folders {
+			lists = append(lists, nameList{"secret", vault + "/" + folder, func(after string) iter.Seq[string] {
+				return s.secretsIn(vault, folder, after)
+			}})
+		}
+		if len(folders) == 0 && len(closed) < findPage && s.mayDo(gate.OnVault(policy.VaultList, vault)) {
 			closed = append(closed, vault)
 		}
 	}
 	slices.SortFunc(lists, func(a, b nameList) int { return strings.Compare(a.cursor(), b.cursor()) })
 	return lists, closed
+}
+
+// listableFolders returns the path prefixes under which the caller may list a vault's secrets. The
+// prefix "" stands for the whole vault. No prefix begins with another one.
+func (s *callerView) listableFolders(vault string) (folders []string) {
+	if s.mayDo(gate.OnVault(policy.List, vault)) {
+		return []string{""}
+	}
+	for grantee := range s.Caller.Grantees() {
+		for _, b := range s.Store.VaultRoles(vault, grantee) {
+			folder := b.Path + "/"
+			if b.Path != "" && s.mayDo(gate.Subject{Action: policy.List, Resource: policy.Folder(vault, folder), Name: vault}) {
+				folders = append(folders, folder)
+			}
+		}
+	}
+	all := slices.Compact(slices.Sorted(slices.Values(folders)))
+	return slices.DeleteFunc(slices.Clone(all), func(folder string) bool {
+		return slices.ContainsFunc(all, func(outer string) bool { return outer != folder && strings.HasPrefix(folder, outer) })
+	})
+}
+
+// secretsIn yields the paths of the secrets in a folder. The paths and `after` omit the folder.
+func (s *callerView) secretsIn(vault, folder, after string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for last := folder + after; ; {
+			batch := s.Store.Secrets(vault, folder, last, scanBatch)
+			for _, secret := range batch {
+				if last = secret.Path; !yield(last[len(folder):]) {
+					return
+				}
+			}
+			if len(batch) == 0 {
+				return
+			}
+		}
+	}
 }
 
 // reachableVaults returns the vaults whose secrets the caller might be allowed to list.
@@ -129,19 +165,6 @@ func (s *callerView) pipelinesAfter(after string) iter.Seq2[string, fsm.Pipeline
 	list, err := grant.VisiblePipelines(s.Attempt, "", after)
 	s.err = cmp.Or(s.err, err)
 	return list
-}
-
-// inBatches turns a function that reads one batch at a time into an iterator.
-func inBatches[T any](after string, read func(after string) []T, cursor func(T) string) iter.Seq2[string, T] {
-	return func(yield func(string, T) bool) {
-		for batch := read(after); len(batch) > 0; batch = read(cursor(batch[len(batch)-1])) {
-			for _, item := range batch {
-				if !yield(cursor(item), item) {
-					return
-				}
-			}
-		}
-	}
 }
 
 // cursorsOf converts an iterator over (cursor, item) pairs to an iterator over only the cursors.

@@ -17,8 +17,8 @@ const maxItemsPerKind = 20
 // topic is a group of conditions that the same callers may see.
 type topic struct {
 	name string // see hizov1.Condition.Topic
-	// The caller needs one of these permissions. They must include every role that can resolve one
-	// of the topic's conditions.
+	// The caller needs one of these cluster-wide permissions. They must include every role that can
+	// resolve one of the topic's conditions. If nil, `check` covers only the caller's vaults.
 	permissions []policy.Action
 	// check adds the topic's items. An error means that there may be more.
 	check func(*survey) error
@@ -27,9 +27,9 @@ type topic struct {
 var topics = []topic{
 	{"cluster", []policy.Action{policy.ClusterMembers}, (*survey).checkCluster},
 	{"node", []policy.Action{policy.ClusterMembers}, (*survey).checkNodes},
-	{"rotation", []policy.Action{policy.RotationList}, (*survey).checkRotations},
+	{"rotation", nil, (*survey).checkRotations},
 	{"lease", []policy.Action{policy.LeaseFailedList}, (*survey).checkLeases},
-	{"pipeline", []policy.Action{policy.PipelineList}, (*survey).checkPipelines},
+	{"pipeline", nil, (*survey).checkPipelines},
 	{"key", []policy.Action{policy.KeysList, policy.KeysConfirm}, (*survey).checkKeys},
 	{"backup", []policy.Action{policy.BackupList}, (*survey).checkBackups},
 	{"sink", []policy.Action{policy.SinkList}, (*survey).checkSinks},
@@ -41,7 +41,7 @@ var topics = []topic{
 
 // Results of topic.check that are not failures of this node.
 var (
-	errHidden    = errors.New("some items are hidden from the caller")
+	errHidden    = errors.New("the topic is hidden from the caller")
 	errNotPolled = errors.New("some members have not reported to this leader yet")
 )
 
@@ -66,7 +66,7 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 		found := &survey{callerView: v, Config: s.cfg, ctx: ctx, status: s.cfg.Node.Status()}
 		for _, t := range topics {
 			err := errHidden
-			if slices.ContainsFunc(t.permissions, v.may) {
+			if t.permissions == nil || slices.ContainsFunc(t.permissions, v.may) {
 				err = t.check(found)
 			}
 			switch {

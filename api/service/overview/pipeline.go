@@ -24,7 +24,12 @@ func (s *survey) unreadyPipeline(pipeline string, p *fsm.Pipeline) *attention.It
 		return hizov1.PipelineNotReady.Failure(pipeline, "Every run is denied: all its identities are disabled.", check)
 	}
 	for _, v := range p.Variables {
-		if s.isRevoked(p, v) || v.Reference != "" && slices.ContainsFunc(name.References(v.Reference), s.isMissing) {
+		references := name.References(v.Reference)
+		if slices.ContainsFunc(references, func(r string) bool { return grant.CheckShared(s.Attempt, r, p.Vault) != nil }) {
+			return hizov1.PipelineNotReady.Failure(pipeline, "Every run is denied: the variable "+
+				grant.DisplayName(v.Name)+" refers to something in another vault that is not shared.", check)
+		}
+		if s.isRevoked(p, v) || slices.ContainsFunc(references, s.isMissing) {
 			return hizov1.PipelineNotReady.Failure(pipeline,
 				"Every run is denied: the variable "+grant.DisplayName(v.Name)+" has no usable value.", check)
 		}
@@ -33,8 +38,8 @@ func (s *survey) unreadyPipeline(pipeline string, p *fsm.Pipeline) *attention.It
 }
 
 func (s *survey) isEnabled(principal string) bool {
-	p, _ := name.ParsePrincipal(principal)
-	enabled, _ := s.Enabled(p) // the error is about tampering, which checkNodes reports
+	p, _ := name.ParseGrantee(principal)
+	_, enabled, _ := s.Lookup(p) // the error is about tampering, which checkNodes reports
 	return enabled
 }
 
@@ -51,7 +56,7 @@ func (s *survey) isRevoked(p *fsm.Pipeline, v fsm.PipelineVariable) bool {
 }
 
 // isMissing reports whether the lease role, upstream or secret version that a reference names is
-// missing or deleted.
+// missing or deleted. It reads the reference's vault, so call grant.CheckShared first.
 func (s *survey) isMissing(reference string) bool {
 	if ref, err := name.ParseLeaseReference(reference); err == nil {
 		_, ok := s.Store.LeaseRole(ref.Vault, ref.Role)

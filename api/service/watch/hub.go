@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -12,6 +13,9 @@ import (
 // hub reads events from the store on behalf of all watches, and keeps the newest events in a ring
 // buffer. When an event matches a watch, the hub wakes the watch, which then reads from the buffer.
 // A watch that has fallen too far behind reads from the store instead.
+//
+// The hub also keeps the newest events of each vault. The ring and the store are shared, so a burst
+// of events in one vault pushes out those of all others.
 type hub struct {
 	store *fsm.Store
 
@@ -22,18 +26,28 @@ type hub struct {
 	count   atomic.Uint64 // incremented for each event and each gap in the events; may be read without mu
 	all     map[*subscriber]struct{}
 	byTopic map[topic]map[*subscriber]struct{}
+
+	byVault map[string]*vaultEvents // has an entry for each vault with an event after `since`
+	since   fsm.Cursor              // cursor at the start of the hub, or after the last gap in the events
+}
+
+// vaultEvents holds all events of one vault after the cursor `from`.
+type vaultEvents struct {
+	from   fsm.Cursor
+	events []fsm.Event
 }
 
 const (
 	hubRing  = 8192 // number of events kept in memory
 	hubBatch = 256  // number of events read at a time
+	hubVault = 64   // number of events kept in memory for each vault
 )
 
 func newHub(store *fsm.Store) *hub {
 	at := store.EventsEnd()
 	return &hub{
 		store: store, from: at, to: at, all: make(map[*subscriber]struct{}),
-		byTopic: make(map[topic]map[*subscriber]struct{}),
+		byTopic: make(map[topic]map[*subscriber]struct{}), byVault: make(map[string]*vaultEvents), since: at,
 	}
 }
 
@@ -60,11 +74,13 @@ func (h *hub) step() bool {
 	if !ok { // the store no longer has the next events (after a restore or a very large burst)
 		h.wakeEach(h.all)
 		h.count.Add(1)
-		h.ring, h.from, h.to = nil, next, next
+		h.ring, h.from, h.to, h.since = nil, next, next, next
+		clear(h.byVault)
 		return false
 	}
 	for i := range events {
 		h.wakeFor(&events[i])
+		h.addToVault(&events[i])
 	}
 	h.count.Add(uint64(len(events)))
 	h.to = next
@@ -77,6 +93,59 @@ func (h *hub) step() bool {
 		h.ring = slices.Clone(h.ring[over:])
 	}
 	return len(events) == hubBatch
+}
+
+// addToVault adds an event to those of its vault. h.mu must be held.
+func (h *hub) addToVault(e *fsm.Event) {
+	v := h.byVault[e.Vault]
+	if v == nil {
+		v = &vaultEvents{from: h.since}
+		h.byVault[e.Vault] = v
+	}
+	if len(v.events) == hubVault {
+		v.from, v.events = v.events[0].At(h.since.History), v.events[1:]
+	}
+	v.events = append(v.events, *e)
+}
+
+// readVaults is like read, but may omit the events of vaults that are not listed. The list must have
+// no duplicates.
+func (h *hub) readVaults(at fsm.Cursor, vaults []string) (events []fsm.Event, next fsm.Cursor, ok bool) {
+	if events, next, ok = h.newestOf(at, vaults); !ok {
+		return h.read(at)
+	}
+	slices.SortFunc(events, func(a, b fsm.Event) int {
+		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Ordinal, b.Ordinal))
+	})
+	if len(events) > hubBatch {
+		return events[:hubBatch], events[hubBatch-1].At(at.History), true
+	}
+	return events, next, true
+}
+
+// newestOf returns the events of some vaults after a cursor, and the cursor to resume from. It
+// returns false unless the hub has all these events.
+func (h *hub) newestOf(at fsm.Cursor, vaults []string) (events []fsm.Event, next fsm.Cursor, ok bool) {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	if at.History != h.since.History || at.Before(h.since) || h.to.Before(at) {
+		return nil, at, false
+	}
+	for _, vault := range vaults {
+		v := h.byVault[vault]
+		if v == nil {
+			continue
+		}
+		if at.Before(v.from) {
+			return nil, at, false
+		}
+		i := len(v.events)
+		for i > 0 && at.Before(v.events[i-1].At(at.History)) {
+			i--
+		}
+		events = append(events, v.events[i:]...)
+	}
+	return events, h.to, true
 }
 
 // read returns up to hubBatch events after the cursor `at`, and the cursor to resume from. The

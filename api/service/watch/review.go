@@ -110,7 +110,8 @@ func (r *reviewer) attempt(of *fsm.Requester) (*gate.Attempt, error) {
 	if of.Login.Principal != r.principal || r.attempts == nil {
 		r.principal, r.attempts = of.Login.Principal, map[string]*gate.Attempt{}
 	}
-	key := fmt.Sprintf("%q %q %q %q %q", of.Login.Method, of.Login.Binding, of.Login.Claims, of.Pipeline, of.Addr)
+	key := fmt.Sprintf("%q %q %q %q %q %q", of.Login.Method, of.Login.Binding, of.Login.Claims, of.Login.Groups,
+		of.Pipeline, of.Addr)
 	if a := r.attempts[key]; a != nil {
 		return a, nil
 	}

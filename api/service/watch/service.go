@@ -91,6 +91,9 @@ const (
 	// the stream has skipped watchBeatEvents non-matching events.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
+
+	// how often a watch looks for new shares, if a policy lets its caller inject from any vault
+	newShareDelay = 5 * time.Second
 )
 
 // checkPeriodically checks the conditions that can close a watch without any change to the store,
@@ -135,21 +138,30 @@ type watchFilter struct {
 
 type watchedPrefix struct{ vault, path string }
 
-func (w *watchFilter) topics() (topics []topic) {
-	for secret := range w.exact {
+// topics returns the topics that the watch subscribes to, and the sorted names of their vaults.
+func (k *watch) topics() (topics []topic, vaults []string) {
+	for secret := range k.exact {
 		vault, path, _ := strings.Cut(secret, "/")
 		topics = append(topics, topic{topicPath, vault, path})
 	}
-	for _, p := range w.prefixes {
+	for _, p := range k.prefixes {
 		topics = append(topics, topic{topicPrefix, p.vault, p.path})
 	}
-	if w.pipeline {
-		topics = append(topics, topic{kind: topicPipelines})
+	if k.pipeline {
+		topics = append(topics, topic{kind: topicPipelines, vault: k.job.Home()})
 	}
-	if w.injectable {
-		topics = append(topics, topic{kind: topicAll})
+	if k.injectable {
+		topics = append(topics, topic{kind: topicPrefix, vault: k.job.Home()})
+		for _, share := range k.sent.shares {
+			topics = append(topics, topic{kind: topicPrefix, vault: share.Vault})
+		}
+		topics = slices.Compact(topics)
 	}
-	return topics
+	for _, t := range topics {
+		vaults = append(vaults, t.vault)
+	}
+	slices.Sort(vaults)
+	return topics, slices.Compact(vaults)
 }
 
 // watchSecret returns the permission to check for watching one secret.
@@ -206,11 +218,27 @@ type watch struct {
 	out     *sender
 	alarm   alarm
 	readSet []fsm.Read // store objects that the last permission check depended on
-	sentSet []fsm.Read // copy of readSet, taken when sendPosition last ran
 	wokenAt time.Time  // when a change to an object in readSet last woke the stream
-	own     string     // the caller's pipeline (VAULT/NAME) at the last permission check
+
+	// The following fields are used only by a watch of the pipeline or of the injectable secrets.
+	job     *grant.Injectable // updated by each permission check
+	checked access            // as of the last permission check
+	sent    access            // as of the last call to sendPosition
+	own     string            // the caller's pipeline (VAULT/NAME), as far as the stream has reported
 	// log index up to which a watch of the pipeline has reported changes of the policies
 	policiesAt uint64
+}
+
+// access holds what decides which values a job gets. When it changes, the client must resync. It
+// holds no change marks of other vaults, so their unrelated changes cause no resync.
+type access struct {
+	reads    []fsm.Read      // for injectable secrets: the caller's token, pipeline and policies
+	shares   []fsm.ShareName // for injectable secrets: see grant.Injectable.Shares
+	unshared []string        // for the pipeline: see grant.Injectable.Unshared
+}
+
+func (a *access) equal(b *access) bool {
+	return slices.Equal(a.reads, b.reads) && slices.Equal(a.shares, b.shares) && slices.Equal(a.unshared, b.unshared)
 }
 
 // Watch streams events until the caller loses the permission to see them.
@@ -238,6 +266,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 		return nil, err
 	}
 	var own string
+	job := new(grant.Injectable)
 	if w.pipeline {
 		if len(w.subjects) > 0 {
 			return apierror.Invalid("pipeline", "watch the pipeline on a stream of its own, without filters")
@@ -245,20 +274,21 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 		open.Self, open.Detail = policy.Watch, "pipeline"
 		open.Prepare = func(a *gate.Attempt) error {
 			// A user must be allowed to run the pipeline. A workload may always open this watch.
-			err := new(grant.Injectable).Prepare(a)
+			err := job.Prepare(a)
 			own = a.PipelineName()
 			return err
 		}
 	}
 	if w.injectable {
-		open.Self, open.Detail, open.Prepare = policy.Watch, "injectable secrets", new(grant.Injectable).Prepare
+		open.Self, open.Detail, open.Prepare = policy.Watch, "injectable secrets", job.Prepare
 	}
 	res, err := s.gate.Do(ctx, open)
 	if err != nil {
 		return err
 	}
 	k := &watch{
-		watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch),
+		watchFilter: w, s: s, call: open, result: res, job: job, own: own,
+		out: newSender(ctx, stream, s.limits.SlowWatch),
 	}
 	// Schedule a first heartbeat, which confirms the client's cursor even if no events occur.
 	k.alarm.beatTime = time.Now().Add(watchBeat)
@@ -302,37 +332,43 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 
 // run sends events until the stream fails or is closed.
 func (k *watch) run(ctx context.Context) error {
-	sub := k.s.hub.subscribe(k.topics())
+	for {
+		if err := k.follow(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// follow sends events until the stream fails or is closed. It returns nil if the stream's topics may
+// have changed.
+func (k *watch) follow(ctx context.Context) error {
+	topics, vaults := k.topics()
+	sub := k.s.hub.subscribe(topics)
 	defer k.s.hub.unsubscribe(sub)
 	for {
 		count := k.s.hub.count.Load()
-		events, next, ok := k.s.hub.read(k.at)
+		events, next, ok := k.s.hub.readVaults(k.at, vaults)
 		if !ok {
 			k.at = next
-			if err := k.sendPosition(ctx, true); err != nil {
-				return err
-			}
-			continue
+			return k.sendPosition(ctx, true)
 		}
 		matched, err := k.filterEvents(ctx, events)
 		if err != nil {
 			return err
 		}
 		k.at = next
-		if k.injectable && !slices.Equal(k.readSet, k.sentSet) {
-			if err := k.sendPosition(ctx, true); err != nil {
-				return err
-			}
-			continue
+		if k.injectable && !k.checked.equal(&k.sent) {
+			return k.sendPosition(ctx, true)
 		}
 		if len(matched) > 0 || k.alarm.beatDue(time.Now(), count) {
 			if err := k.send(&hizov1.WatchResponse{Events: matched}); err != nil {
 				return err
 			}
 		}
-		// Policies also decide which of its values a run of the pipeline gets.
-		if changed := k.result.Store.Index(fsm.ObjPolicies); k.pipeline && changed > k.policiesAt {
-			k.policiesAt = changed
+		// Policies and shares also decide which of its values a run of the pipeline gets.
+		changed := k.result.Store.Index(fsm.ObjPolicies)
+		if k.pipeline && (changed > k.policiesAt || !k.checked.equal(&k.sent)) {
+			k.policiesAt = max(k.policiesAt, changed)
 			if err := k.sendPosition(ctx, true); err != nil {
 				return err
 			}
@@ -397,7 +433,7 @@ func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 	if _, err := k.filterEvents(ctx, nil); err != nil {
 		return err
 	}
-	k.sentSet = k.readSet
+	k.sent = k.checked
 	return k.send(&hizov1.WatchResponse{Position: p})
 }
 
@@ -411,7 +447,7 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 	if err != nil {
 		return nil, err
 	}
-	k.readSet, k.alarm.recheck = a.Validity()
+	k.trackAccess(a)
 	var matched []*hizov1.WatchResponse_Event
 	for i := range events {
 		e := &events[i]
@@ -428,17 +464,35 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 	return matched, nil
 }
 
+// trackAccess records the result of a permission check, and when the check must be repeated.
+func (k *watch) trackAccess(a *gate.Attempt) {
+	open := false
+	switch {
+	case k.pipeline:
+		k.checked.unshared = k.job.Unshared(a)
+	case k.injectable:
+		k.checked.reads, _ = a.Validity()
+		k.checked.shares, open = k.job.Shares(a)
+	}
+	k.readSet, k.alarm.recheck = a.Validity()
+	if open { // no object in the read set changes when a vault gives its first share
+		k.alarm.recheck = min(k.alarm.recheck, a.Now+newShareDelay.Milliseconds())
+	}
+}
+
 // matchesEvent reports whether an event belongs to the stream.
 func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 	if k.pipeline {
 		if e.Kind != fsm.EventPipelineChanged {
 			return false, nil
 		}
-		// Also match the pipeline that the caller had at the previous check, so that the caller is
-		// notified of being removed from it.
-		before, changed := k.own, e.Vault+"/"+e.Path
+		// Also match the pipeline that the caller had before, so that the caller is notified of
+		// being removed from it.
+		if changed := e.Vault + "/" + e.Path; changed != k.own && changed != a.PipelineName() {
+			return false, nil
+		}
 		k.own = a.PipelineName()
-		return changed == before || changed == k.own, nil
+		return true, nil
 	}
 	secret := e.Kind != fsm.EventPipelineChanged && e.Kind != fsm.EventLeaseRevoked
 	if secret && k.injectable {
@@ -451,8 +505,9 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {
 			continue
 		}
-		if !secret {
-			return true, nil
+		if !secret { // the share of a whole vault covers its lease roles, but not its pipelines
+			home := a.Caller.Principal.Vault()
+			return e.Kind == fsm.EventLeaseRevoked || home == "" || home == e.Vault, nil
 		}
 		// Check the permission per secret. A caller who may watch a vault can still be denied
 		// individual secrets by a policy.

@@ -18,8 +18,7 @@ type topicKind uint8
 const (
 	topicPath topicKind = iota
 	topicPrefix
-	topicPipelines // changes to any pipeline, since a change could add the caller to that pipeline
-	topicAll
+	topicPipelines // changes to any pipeline of a vault, since a change could add the caller to it
 )
 
 // subscriber is the hub's record of a watch. The `asleep`, `at` and `alarm` fields are guarded by
@@ -124,9 +123,8 @@ func (h *hub) wakeFor(e *fsm.Event) {
 	for n := range len(e.Path) + 1 {
 		h.wakeEach(h.byTopic[topic{topicPrefix, e.Vault, e.Path[:n]}])
 	}
-	h.wakeEach(h.byTopic[topic{kind: topicAll}])
 	if e.Kind == fsm.EventPipelineChanged {
-		h.wakeEach(h.byTopic[topic{kind: topicPipelines}])
+		h.wakeEach(h.byTopic[topic{kind: topicPipelines, vault: e.Vault}])
 	}
 }
 

@@ -1,0 +1,362 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/fsm"
+)
+
+// neighbors is a cluster for tests of what one team sees of another in audit queries, the status
+// and watches.
+type neighbors struct {
+	*apitest.Cluster
+	t *testing.T
+}
+
+func startNeighbors(t *testing.T, nodes int) neighbors {
+	return neighbors{apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}}), t}
+}
+
+// job creates a workload and a pipeline that are both named VAULT/NAME, with one variable for each
+// reference.
+func (c neighbors) job(n string, references ...string) *apitest.Session {
+	vault, rest, _ := strings.Cut(n, "/")
+	job, set := c.Workload(n, ""), &hizov1.SetVariablesRequest{Vault: vault, Name: rest}
+	must(c.Engineer.Pipelines().CreatePipeline(c.t.Context(),
+		&hizov1.CreatePipelineRequest{Vault: vault, Name: rest, Identities: []string{n}}))
+	for i, reference := range references {
+		set.Set = append(set.Set, &hizov1.PipelineVariable{Name: fmt.Sprint("V", i), Reference: reference})
+	}
+	must(c.Engineer.Pipelines().SetVariables(c.t.Context(), set))
+	return job
+}
+
+func (c neighbors) run(job *apitest.Session) {
+	must(inject.Fetch(c.t.Context(), job.Secrets(), inject.Request{Pipeline: true}))
+}
+
+func (c neighbors) unshare(resource, with string) {
+	must(c.Engineer.Vaults().RemoveShare(c.t.Context(), &hizov1.ShareRequest{Resource: resource, With: with}))
+}
+
+// stream opens a watch on a node, and receives its first message. The watch fails after a minute.
+func (c neighbors) stream(
+	ctx context.Context, as *apitest.Session, node string, req *hizov1.WatchRequest,
+) hizov1.WatchService_WatchClient {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	c.t.Cleanup(cancel)
+	stream := must(at(c.t, c.Cluster, as, node).Watches().Watch(ctx, req))
+	must(stream.Recv())
+	return stream
+}
+
+// nextOfWatch describes the next message of a watch that is not a heartbeat, or its error.
+func nextOfWatch(stream hizov1.WatchService_WatchClient) string {
+	for {
+		switch m, err := stream.Recv(); {
+		case err != nil:
+			return why(err)
+		case m.GetPosition().GetResync():
+			return "resync"
+		case len(m.GetEvents()) > 0:
+			return strings.Join(texts(m.GetEvents()), ", ")
+		}
+	}
+}
+
+func watchOf(vault, path string) *hizov1.WatchRequest {
+	return &hizov1.WatchRequest{Filters: []*hizov1.WatchRequest_Filter{{Vault: vault, Path: path, Prefix: path == ""}}}
+}
+
+// A team's audit queries give the same results before and after another team's objects exist and are
+// used. The names of the first vault can be mistaken for those of principals.
+func TestAuditQueriesOfATeam(t *testing.T) {
+	t.Parallel()
+	for _, own := range []string{"a", "user", "workload"} {
+		c, ctx := startNeighbors(t, 1), t.Context()
+		lena, bert := c.Team(own, "lena"), c.Team("b", "bert")
+		c.Put(own, "b/job", "password", "x")
+		c.run(c.job(own+"/train", "hizo://"+own+"/b/job#password"))
+		who := func(req *hizov1.WhoRequest) string {
+			out, err := lena.Audit().Who(ctx, req)
+			return fmt.Sprint(out, err)
+		}
+		what := func(principal string) string {
+			out, err := lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: principal})
+			return fmt.Sprint(out, err)
+		}
+		ask := func() (results []string) {
+			for _, resource := range []string{"b/db", "b/dc", "b/job", own + "/db", own + "/b/job"} {
+				results = append(results, who(&hizov1.WhoRequest{Resource: resource, Limit: 1}),
+					who(&hizov1.WhoRequest{Resource: resource, Version: 7}),
+					who(&hizov1.WhoRequest{Resource: resource, Field: "passwor"}))
+			}
+			for _, principal := range []string{
+				"workload/b/job", "workload/b/jov", "workload/b/", "workload/job", "b/job", "job", "user/bert", "bert",
+				"user/zeldo", "workload/" + own + "/job", "workload/" + own + "/train",
+			} {
+				results = append(results, what(principal),
+					who(&hizov1.WhoRequest{Resource: own + "/b/job", Principal: principal}))
+			}
+			return results
+		}
+		before := ask()
+		c.Put("b", "db", "password", "x")
+		job := c.job("b/job", "hizo://b/db#password")
+		c.run(job)
+		c.User("zelda")
+		must(bert.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "b", Path: "db", Reason: "test"}))
+		for i, got := range ask() {
+			if got != before[i] {
+				t.Errorf("vault %s: query %d gave\n%s\nand now gives\n%s", own, i, before[i], got)
+			}
+		}
+
+		has := func(got string, want ...string) {
+			t.Helper()
+			for _, text := range want {
+				if rest, absent := strings.CutPrefix(text, "!"); strings.Contains(got, rest) == absent {
+					t.Errorf("vault %s: want %q in %s", own, text, got)
+				}
+			}
+		}
+		train := "workload/" + own + "/train"
+		has(who(&hizov1.WhoRequest{Resource: own + "/b/job"}), train, "!client_address")
+		has(what(train), "the current version")
+		has(what(own+"/train"), "did you mean", train)
+		has(what("trian"), train)
+		has(fmt.Sprint(lena.Audit().Search(ctx, &hizov1.SearchRequest{})), "permission denied")
+		has(fmt.Sprint(lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: train, Claim: "a=b"})), "permission denied")
+
+		// Both teams see the use of a shared value. Only its own team sees what became of it.
+		c.Share("hizo://b/db", own)
+		c.run(c.job(own+"/eval", "hizo://b/db#password"))
+		has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
+			"inject")
+		used := what("workload/" + own + "/eval")
+		c.Put("b", "db", "password", "y")
+		has(what("workload/"+own+"/eval"), used, "b/db", "shared by the vault b")
+	}
+}
+
+func TestStatusOfATeam(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	lena, owner, writer := c.Team("a", "lena"), c.User("olga"), c.User("will")
+	c.Grant("PipelineOwner", "olga", "a")
+	c.Grant("Writer", "will", "a")
+	c.Team("b", "bert")
+	pause := func(vault, path string) {
+		c.Put(vault, path, "password", "x")
+		for _, body := range []fsm.Body{
+			&fsm.RotationSet{Rotation: fsm.Rotation{Vault: vault, Path: path, Target: "generated", Every: 1 << 40}},
+			&fsm.RotationPause{Vault: vault, Path: path, Paused: true},
+		} {
+			if r := must(c.Leader().Propose(ctx, fsm.Command{
+				Principal: "user/alice", Body: body, Audits: []fsm.Audit{{Action: "fill", Decision: fsm.Allowed}},
+			})); r.Code != fsm.CodeOK {
+				t.Fatalf("%T: %v", body, r.Code)
+			}
+		}
+	}
+	pause("a", "db")
+	c.Share("hizo://b/key", "a")
+	c.job("a/train", "hizo://b/key#password")
+	c.unshare("hizo://b/key", "a")
+	// A group is never disabled, so this pipeline needs no attention.
+	must(lena.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "a", Name: "eval"}))
+	must(lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "eval", Users: []string{"group/ml"}}))
+
+	status := func(as *apitest.Session) (items string, out *hizov1.GetOverviewResponse) {
+		out = must(as.Overview().GetOverview(ctx, &hizov1.GetOverviewRequest{}))
+		for _, item := range out.Items {
+			items += item.Name + ": " + item.Text + " "
+		}
+		return fmt.Sprint(items, out.Checked, out.Unavailable, out.Omitted), out
+	}
+	const unshared = "a/train: Every run is denied: the variable V0 refers to something in another vault that is not shared. "
+	check := func(when string) {
+		for as, want := range map[*apitest.Session]string{
+			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline] [] 0",
+			owner:  unshared + "[pipeline] [] 0",
+			writer: "[] [] 0",
+		} {
+			if got, _ := status(as); got != want {
+				t.Errorf("%s, %s sees %q, want %q", when, as.Principal, got, want)
+			}
+		}
+	}
+	check("at first")
+	pause("b", "key")
+	for i := range 21 {
+		pause("b", fmt.Sprint("db", i))
+	}
+	c.job("b/job", "hizo://b/missing#password")
+	check("with problems in b")
+	if got, out := status(c.User("audrey", "Auditor")); out.Omitted != 3 || !strings.Contains(got, "b/job") {
+		t.Errorf("an Auditor sees %s", got)
+	}
+}
+
+func TestFindShowsAWriterItsFolders(t *testing.T) {
+	t.Parallel()
+	c := startNeighbors(t, 1)
+	c.Vault("a")
+	writer := c.User("will")
+	for _, path := range []string{"keys", "keys/old", "tokens"} {
+		must(c.Engineer.Identities().GrantRole(t.Context(),
+			&hizov1.RoleRequest{Role: "Writer", Name: "will", Vault: "a", Path: path}))
+	}
+	for _, path := range []string{"db", "keys/new", "keys/old/1", "keys2/x", "tokens/hf"} {
+		c.Put("a", path, "f", "x")
+	}
+	var got []string
+	found := must(writer.Overview().Find(t.Context(), &hizov1.FindRequest{}))
+	for _, item := range found.Items {
+		got = append(got, item.Name)
+	}
+	if !slices.Equal(got, []string{"a/keys/new", "a/keys/old/1", "a/tokens/hf"}) || len(found.ClosedVaults) > 0 {
+		t.Errorf("found %q, and not %q", got, found.ClosedVaults)
+	}
+}
+
+// On every node, a watch ends or resyncs when it loses access through a share or a role in a vault.
+// No other change is needed to wake it.
+func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 3), t.Context()
+	lena, user := c.Team("a", "lena"), c.User("uma")
+	c.Team("b", "bert")
+	c.Put("b", "db", "password", "x")
+	c.Share("hizo://b/db", "a")
+	c.Vault("whole")
+	c.Share("hizo://whole", "a")
+	job := c.job("a/train", "hizo://b/db#password")
+	must(lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "train", Users: []string{"uma"}}))
+	agent := c.Workload("a/agent", `permit (principal == Hizo::Workload::"a/agent",
+		action in [Hizo::Action::"inject", Hizo::Action::"watch"], resource);`)
+	asRun := metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "a/train")
+	const denied = hizov1.ReasonPermissionDenied
+	injectable, pipeline := &hizov1.WatchRequest{Injectable: true}, &hizov1.WatchRequest{Pipeline: true}
+	watches := []struct {
+		ctx  context.Context
+		as   *apitest.Session
+		req  *hizov1.WatchRequest
+		want string
+	}{
+		{ctx, job, watchOf("b", "db"), denied}, {asRun, user, watchOf("b", "db"), denied},
+		{ctx, agent, watchOf("b", "db"), denied}, {ctx, agent, watchOf("whole", ""), denied},
+		{ctx, job, injectable, "resync"}, {asRun, user, injectable, "resync"}, {ctx, agent, injectable, "resync"},
+		{ctx, job, pipeline, "resync"}, {asRun, user, pipeline, "resync"},
+		{ctx, lena, watchOf("a", ""), denied}, {ctx, lena, watchOf("a", "db"), denied},
+	}
+	caughtUp(c.Cluster)
+	var streams []hizov1.WatchService_WatchClient
+	for _, n := range c.Nodes {
+		for _, w := range watches {
+			streams = append(streams, c.stream(w.ctx, w.as, n.ID, w.req))
+		}
+	}
+	// The share of a whole vault does not cover the names of its pipelines.
+	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "whole", Name: "private"}))
+	c.Put("whole", "db", "password", "x")
+	for i, stream := range streams {
+		if w := watches[i%len(watches)]; w.as == agent && (w.req.Injectable || w.req.Filters[0].Prefix) {
+			if got := nextOfWatch(stream); got != "put whole/db@1" {
+				t.Errorf("watch %d: %s", i, got)
+			}
+		}
+	}
+	c.unshare("hizo://b/db", "a")
+	c.unshare("hizo://whole", "a")
+	check := func(ofRole bool) {
+		for i, stream := range streams {
+			if w := watches[i%len(watches)]; (w.as == lena) == ofRole {
+				if got := nextOfWatch(stream); got != w.want {
+					t.Errorf("watch %v of %s on node %d: %s, want %s", w.req, w.as.Principal, i/len(watches), got, w.want)
+				}
+			}
+		}
+	}
+	check(false)
+	must(c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "lena", Vault: "a"}))
+	check(true)
+}
+
+// A watch of the injectable secrets follows the shares that concern it, and nothing else of the
+// other vault.
+func TestInjectableWatchFollowsShares(t *testing.T) {
+	t.Parallel()
+	c := startNeighbors(t, 1)
+	c.Team("b", "bert")
+	agent := c.Workload("a/agent", `permit (principal == Hizo::Workload::"a/agent", action == Hizo::Action::"inject",
+		resource == Hizo::Secret::"b/db");`)
+	stream := c.stream(t.Context(), agent, c.Leader().ID, &hizov1.WatchRequest{Injectable: true})
+	c.Put("b", "db", "password", "not shared yet")
+	c.Share("hizo://b/db", "a")
+	if got := nextOfWatch(stream); got != "resync" {
+		t.Fatalf("after the share: %s", got)
+	}
+	c.Grant("Writer", "bert", "b")
+	c.Share("hizo://b/other", "a")
+	c.Put("b", "other", "password", "x")
+	c.Put("b", "db", "password", "x")
+	if got := nextOfWatch(stream); got != "put b/db@2" {
+		t.Errorf("after other changes in b: %s", got)
+	}
+}
+
+func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
+	t.Parallel()
+	c, ctx := neighbors{startRotating(t, 1), t}, t.Context()
+	c.Team("a", "lena")
+	c.Share("hizo://ml/key", "a")
+	job, user := c.job("a/train", "hizo://ml/key#password"), c.User("uma")
+	must(c.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "train", Users: []string{"uma"}}))
+	asRun := metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "a/train")
+	for _, as := range []*client.Client{job.Client, user.Client} {
+		must(as.Watches().RegisterConsumer(asRun, &hizov1.RegisterConsumerRequest{
+			Id: "job", TtlSeconds: 86400, Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "key", Version: 1}},
+		}))
+	}
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "key"}))
+	store := c.Leader().Store()
+	await := func(state fsm.RotationState, lagging int) {
+		c.Await(fmt.Sprintf("state %d with %d lagging consumers", state, lagging), func() bool {
+			r, _ := store.Rotation("ml", "key")
+			return r.Number == 1 && r.Attempt.State == state && len(store.Lagging("ml", "key", 2)) == lagging
+		})
+	}
+	await(fsm.RotationPromoted, 2)
+	c.unshare("hizo://ml/key", "a")
+	await(fsm.RotationIdle, 0)
+}
+
+// A watch resumes without a resync, even if another vault's events have pushed its own out of the
+// store.
+func TestWatchKeepsItsPositionDuringAFloodElsewhere_Slow(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	lena, req := c.Team("a", "lena"), watchOf("a", "")
+	c.Vault("ml")
+	req.Cursor = must(must(lena.Watches().Watch(ctx, req)).Recv()).Cursor
+	c.Put("a", "db", "password", "x")
+	if kept := manyEvents(t, c.Cluster, fsm.MaxEvents); kept != nil {
+		t.Fatal("the store still has all events")
+	}
+	if got := nextOfWatch(must(lena.Watches().Watch(ctx, req))); got != "put a/db@1" {
+		t.Errorf("after the flood: %s", got)
+	}
+}
