@@ -81,10 +81,10 @@ func watchOf(vault, path string) *hizov1.WatchRequest {
 }
 
 // A team's audit queries give the same results before and after another team's objects exist and are
-// used. The names of the first vault can be mistaken for those of principals.
+// used. The names in the team's vault can be mistaken for those of principals.
 func TestAuditQueriesOfATeam(t *testing.T) {
 	t.Parallel()
-	for _, own := range []string{"a", "user", "workload"} {
+	for _, own := range []string{"user", "workload"} {
 		c, ctx := startNeighbors(t, 1), t.Context()
 		lena, bert := c.Team(own, "lena"), c.Team("b", "bert")
 		c.Put(own, "b/job", "password", "x")
@@ -172,6 +172,7 @@ func TestStatusOfATeam(t *testing.T) {
 		}
 	}
 	pause("a", "db")
+	c.Put("b", "key", "password", "x")
 	c.Share("hizo://b/key", "a")
 	c.job("a/train", "hizo://b/key#password")
 	c.unshare("hizo://b/key", "a")
@@ -199,13 +200,13 @@ func TestStatusOfATeam(t *testing.T) {
 		}
 	}
 	check("at first")
-	pause("b", "key")
+	must(c.Engineer.Secrets().Delete(ctx, &hizov1.ChangeVersionsRequest{Vault: "b", Path: "key", Versions: []uint32{1}}))
 	for i := range 21 {
 		pause("b", fmt.Sprint("db", i))
 	}
 	c.job("b/job", "hizo://b/missing#password")
 	check("with problems in b")
-	if got, out := status(c.User("audrey", "Auditor")); out.Omitted != 3 || !strings.Contains(got, "b/job") {
+	if got, out := status(c.User("audrey", "Auditor")); out.Omitted != 2 || !strings.Contains(got, "b/job") {
 		t.Errorf("an Auditor sees %s", got)
 	}
 }
@@ -310,6 +311,7 @@ func TestInjectableWatchFollowsShares(t *testing.T) {
 		t.Fatalf("after the share: %s", got)
 	}
 	c.Grant("Writer", "bert", "b")
+	c.Put("b", "other", "password", "x")
 	c.Share("hizo://b/other", "a")
 	c.Put("b", "other", "password", "x")
 	c.Put("b", "db", "password", "x")

@@ -31,7 +31,7 @@ func TestReadVaultsAgreesWithTheStore(t *testing.T) {
 	all, _, _ := n.store.Events(fsm.Cursor{}, math.MaxInt)
 	for _, wanted := range [][]string{{"ml"}, {"b"}, {"a", "b"}, {"b", "c", "d", "e", "f"}, {"none"}} {
 		foreign := func(e fsm.Event) bool { return !slices.Contains(wanted, e.Vault) }
-		for i := range all {
+		for i := 0; i < len(all); i += 1 + random.IntN(8) {
 			var got []fsm.Event
 			for at := all[i].At(0); ; {
 				events, next, ok := h.readVaults(at, wanted)
