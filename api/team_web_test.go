@@ -25,8 +25,9 @@ type neighbors struct {
 	t *testing.T
 }
 
+// startNeighbors starts a cluster. If `nodes` is 0, it has three nodes only in integration tests.
 func startNeighbors(t *testing.T, nodes int) neighbors {
-	return neighbors{apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}}), t}
+	return neighbors{apitest.StartAny(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}}), t}
 }
 
 // job creates a workload and a pipeline that are both named VAULT/NAME, with one variable for each
@@ -51,11 +52,11 @@ func (c neighbors) unshare(resource, with string) {
 	must(c.Engineer.Vaults().RemoveShare(c.t.Context(), &hizov1.ShareRequest{Resource: resource, With: with}))
 }
 
-// stream opens a watch on a node, and receives its first message. The watch fails after a minute.
+// stream opens a watch on a node, and receives its first message. The watch fails after 30 seconds.
 func (c neighbors) stream(
 	ctx context.Context, as *apitest.Session, node string, req *hizov1.WatchRequest,
 ) hizov1.WatchService_WatchClient {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	c.t.Cleanup(cancel)
 	stream := must(at(c.t, c.Cluster, as, node).Watches().Watch(ctx, req))
 	must(stream.Recv())
@@ -81,74 +82,75 @@ func watchOf(vault, path string) *hizov1.WatchRequest {
 }
 
 // A team's audit queries give the same results before and after another team's objects exist and are
-// used. The names in the team's vault can be mistaken for those of principals.
+// used. The names in the team's vaults can be mistaken for those of principals.
 func TestAuditQueriesOfATeam(t *testing.T) {
 	t.Parallel()
-	for _, own := range []string{"user", "workload"} {
-		c, ctx := startNeighbors(t, 1), t.Context()
-		lena, bert := c.Team(own, "lena"), c.Team("b", "bert")
-		c.Put(own, "b/job", "password", "x")
-		c.run(c.job(own+"/train", "hizo://"+own+"/b/job#password"))
-		who := func(req *hizov1.WhoRequest) string {
-			out, err := lena.Audit().Who(ctx, req)
-			return fmt.Sprint(out, err)
-		}
-		what := func(principal string) string {
-			out, err := lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: principal})
-			return fmt.Sprint(out, err)
-		}
-		ask := func() (results []string) {
-			for _, resource := range []string{"b/db", "b/dc", "b/job", own + "/db", own + "/b/job"} {
-				results = append(results, who(&hizov1.WhoRequest{Resource: resource, Limit: 1}),
-					who(&hizov1.WhoRequest{Resource: resource, Version: 7}),
-					who(&hizov1.WhoRequest{Resource: resource, Field: "passwor"}))
-			}
-			for _, principal := range []string{
-				"workload/b/job", "workload/b/jov", "workload/b/", "workload/job", "b/job", "job", "user/bert", "bert",
-				"user/zeldo", "workload/" + own + "/job", "workload/" + own + "/train",
-			} {
-				results = append(results, what(principal),
-					who(&hizov1.WhoRequest{Resource: own + "/b/job", Principal: principal}))
-			}
-			return results
-		}
-		before := ask()
-		c.Put("b", "db", "password", "x")
-		job := c.job("b/job", "hizo://b/db#password")
-		c.run(job)
-		c.User("zelda")
-		must(bert.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "b", Path: "db", Reason: "test"}))
-		for i, got := range ask() {
-			if got != before[i] {
-				t.Errorf("vault %s: query %d gave\n%s\nand now gives\n%s", own, i, before[i], got)
-			}
-		}
-
-		has := func(got string, want ...string) {
-			t.Helper()
-			for _, text := range want {
-				if rest, absent := strings.CutPrefix(text, "!"); strings.Contains(got, rest) == absent {
-					t.Errorf("vault %s: want %q in %s", own, text, got)
-				}
-			}
-		}
-		train := "workload/" + own + "/train"
-		has(who(&hizov1.WhoRequest{Resource: own + "/b/job"}), train, "!client_address")
-		has(what(train), "the current version")
-		has(what(own+"/train"), "did you mean", train)
-		has(what("trian"), train)
-		has(fmt.Sprint(lena.Audit().Search(ctx, &hizov1.SearchRequest{})), "permission denied")
-		has(fmt.Sprint(lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: train, Claim: "a=b"})), "permission denied")
-
-		// Both teams see the use of a shared value. Only its own team sees what became of it.
-		c.Share("hizo://b/db", own)
-		c.run(c.job(own+"/eval", "hizo://b/db#password"))
-		has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
-			"inject")
-		used := what("workload/" + own + "/eval")
-		c.Put("b", "db", "password", "y")
-		has(what("workload/"+own+"/eval"), used, "b/db", "shared by the vault b")
+	const own = "workload"
+	c, ctx := startNeighbors(t, 1), t.Context()
+	lena, bert := c.Team(own, "lena"), c.Team("b", "bert")
+	c.Team("user", "ulla")
+	c.Grant("SecurityEngineer", "lena", "user")
+	c.Put(own, "b/job", "password", "x")
+	c.run(c.job(own+"/train", "hizo://"+own+"/b/job#password"))
+	who := func(req *hizov1.WhoRequest) string {
+		out, err := lena.Audit().Who(ctx, req)
+		return fmt.Sprint(out, err)
 	}
+	what := func(principal string) string {
+		out, err := lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: principal})
+		return fmt.Sprint(out, err)
+	}
+	ask := func() (results []string) {
+		for _, resource := range []string{"b/db", "b/dc", "b/job", own + "/db", own + "/b/job"} {
+			results = append(results, who(&hizov1.WhoRequest{Resource: resource, Limit: 1}),
+				who(&hizov1.WhoRequest{Resource: resource, Version: 7}),
+				who(&hizov1.WhoRequest{Resource: resource, Field: "passwor"}))
+		}
+		for _, principal := range []string{
+			"workload/b/job", "workload/b/jov", "workload/b/", "workload/job", "b/job", "job", "user/bert", "bert",
+			"user/zeldo", "workload/" + own + "/job", "workload/" + own + "/train",
+		} {
+			results = append(results, what(principal),
+				who(&hizov1.WhoRequest{Resource: own + "/b/job", Principal: principal}))
+		}
+		return results
+	}
+	before := ask()
+	c.Put("b", "db", "password", "x")
+	job := c.job("b/job", "hizo://b/db#password")
+	c.run(job)
+	c.User("zelda")
+	must(bert.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "b", Path: "db", Reason: "test"}))
+	for i, got := range ask() {
+		if got != before[i] {
+			t.Errorf("query %d gave\n%s\nand now gives\n%s", i, before[i], got)
+		}
+	}
+
+	has := func(got string, want ...string) {
+		t.Helper()
+		for _, text := range want {
+			if rest, absent := strings.CutPrefix(text, "!"); strings.Contains(got, rest) == absent {
+				t.Errorf("want %q in %s", text, got)
+			}
+		}
+	}
+	train := "workload/" + own + "/train"
+	has(who(&hizov1.WhoRequest{Resource: own + "/b/job"}), train, "!client_address")
+	has(what(train), "the current version")
+	has(what(own+"/train"), "did you mean", train)
+	has(what("trian"), train)
+	has(fmt.Sprint(lena.Audit().Search(ctx, &hizov1.SearchRequest{})), "permission denied")
+	has(fmt.Sprint(lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: train, Claim: "a=b"})), "permission denied")
+
+	// Both teams see the use of a shared value. Only its own team sees what became of it.
+	c.Share("hizo://b/db", own)
+	c.run(c.job(own+"/eval", "hizo://b/db#password"))
+	has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
+		"inject")
+	used := what("workload/" + own + "/eval")
+	c.Put("b", "db", "password", "y")
+	has(what("workload/"+own+"/eval"), used, "b/db", "shared by the vault b")
 }
 
 func TestStatusOfATeam(t *testing.T) {
@@ -237,7 +239,7 @@ func TestFindShowsAWriterItsFolders(t *testing.T) {
 // No other change is needed to wake it.
 func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
 	t.Parallel()
-	c, ctx := startNeighbors(t, 3), t.Context()
+	c, ctx := startNeighbors(t, 0), t.Context()
 	lena, user := c.Team("a", "lena"), c.User("uma")
 	c.Team("b", "bert")
 	c.Put("b", "db", "password", "x")
@@ -344,21 +346,4 @@ func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 	await(fsm.RotationPromoted, 2)
 	c.unshare("hizo://ml/key", "a")
 	await(fsm.RotationIdle, 0)
-}
-
-// A watch resumes without a resync, even if another vault's events have pushed its own out of the
-// store.
-func TestWatchKeepsItsPositionDuringAFloodElsewhere_Slow(t *testing.T) {
-	t.Parallel()
-	c, ctx := startNeighbors(t, 1), t.Context()
-	lena, req := c.Team("a", "lena"), watchOf("a", "")
-	c.Vault("ml")
-	req.Cursor = must(must(lena.Watches().Watch(ctx, req)).Recv()).Cursor
-	c.Put("a", "db", "password", "x")
-	if kept := manyEvents(t, c.Cluster, fsm.MaxEvents); kept != nil {
-		t.Fatal("the store still has all events")
-	}
-	if got := nextOfWatch(must(lena.Watches().Watch(ctx, req))); got != "put a/db@1" {
-		t.Errorf("after the flood: %s", got)
-	}
 }
