@@ -448,7 +448,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Put("hr", "db", "f", "before the flood")
+		quiet := fmt.Sprint("put hr/db@", c.Put("hr", "db", "f", "before the flood"))
 		manyEvents(t, c, fsm.MaxEvents+1)
 		c.Put("ml", "db", "f", "behind the flood")
 		head, _ := c.Leader().Store().Secret("ml", "db")
@@ -467,7 +467,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			// The watch of another vault keeps its position.
 			req.Filters[0].Vault = "hr"
 			_, m, err = opened(t, at(t, c, c.Engineer, n.ID), req)
-			if got := texts(m.GetEvents()); !slices.Equal(got, []string{"put hr/db@2"}) {
+			if got := texts(m.GetEvents()); !slices.Equal(got, []string{quiet}) {
 				t.Errorf("%s, another vault: %v, %v", n.ID, m, err)
 			}
 		}
