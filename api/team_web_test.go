@@ -189,7 +189,8 @@ func TestStatusOfATeam(t *testing.T) {
 		}
 		return fmt.Sprint(items, out.Checked, out.Unavailable, out.Omitted), out
 	}
-	const unshared = "a/train: Every run is denied: the variable V0 refers to something in another vault that is not shared. "
+	const unshared = "a/train: Every run is denied: the variable V0 refers to " +
+		"something in another vault that is not shared. "
 	check := func(when string) {
 		for as, want := range map[*apitest.Session]string{
 			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline] [] 0",

@@ -160,7 +160,8 @@ func (s *site) populate(vault string) {
 	ok(admin.Pipelines().CreatePipeline(ctx,
 		&hizov1.CreatePipelineRequest{Vault: vault, Name: "train", Identities: []string{"job"}}))
 	ok(admin.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
-		Vault: vault, Name: "train", Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://" + vault + "/db#password"}},
+		Vault: vault, Name: "train",
+		Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://" + vault + "/db#password"}},
 	}))
 	ok(admin.Rotations().Set(ctx, &hizov1.SetRotationRequest{
 		Vault: vault, Path: "db", Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 86400,
@@ -219,8 +220,8 @@ func (m *member) submit(path, form string) (got reply) {
 }
 
 // varying matches the parts of a response that differ between two equal requests.
-var varying = regexp.MustCompile(`(data-now|data-expires|name="request-id" value)="[^"]*"|"(now|expires)":\d+|<time.*?</time>|` +
-	`<p class="note good">The passkey is added.*`)
+var varying = regexp.MustCompile(`(data-now|data-expires|name="request-id" value)="[^"]*"|"(now|expires)":\d+|` +
+	`<time.*?</time>|<p class="note good">The passkey is added.*`)
 
 // try sends a request to a route. It returns the response without its varying parts, and whether the
 // request was denied.

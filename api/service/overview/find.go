@@ -122,7 +122,9 @@ func (s *callerView) listableFolders(vault string) (folders []string) {
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(folders)))
 	return slices.DeleteFunc(slices.Clone(all), func(folder string) bool {
-		return slices.ContainsFunc(all, func(outer string) bool { return outer != folder && strings.HasPrefix(folder, outer) })
+		return slices.ContainsFunc(all, func(outer string) bool {
+			return outer != folder && strings.HasPrefix(folder, outer)
+		})
 	})
 }
 
