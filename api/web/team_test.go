@@ -264,7 +264,7 @@ func TestRoutesKeepTeamsApart(t *testing.T) {
 							continue
 						}
 						response, denied := m.try(pattern, form)
-						// A workload's role in another vault is invalid, whoever asks.
+						// A workload's role in another vault is invalid for every caller.
 						if c.scope != scopeSelf && !denied && !strings.Contains(response, "only in its own vault") {
 							t.Errorf("%s: %s %s is not denied: %.300s", m.name, pattern, form, response)
 						}
