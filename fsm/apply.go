@@ -91,6 +91,11 @@ func (t *tx) apply() Result {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
+	if out.Code == CodeOK {
+		if exceeded := t.checkQuota(); exceeded != nil {
+			out = outcome{Result: Result{Code: CodeLimit, Value: exceeded}}
+		}
+	}
 	// t.checked caches the objects that checkReads last found unchanged. Clear that cache, because
 	// a command other than a read may have changed them.
 	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first {

@@ -139,7 +139,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	entry := w.Entry(w.Sweep(fsm.MaxLeaseBatch))
 	entry.Index, entry.Term = s.Position().Index+1, s.Position().Term
 	results := s.Apply(entry)
-	queue, _ := s.LeaseQueue("db1", s.Time(), "", 10)
+	queue, _ := s.LeaseQueue("ml/db1", s.Time(), "", 10)
 	if len(queue) != 2 {
 		t.Errorf("%d leases are being revoked, want 2; the sweep: %+v", len(queue), results)
 	}

@@ -69,6 +69,7 @@ func (s *Store) Verify() error {
 	v.checkIdentities()
 	v.checkRoles()
 	v.checkShares()
+	v.checkUsage()
 	v.checkRequests()
 	v.checkExpiryIndex()
 	v.checkLeases()

@@ -303,7 +303,7 @@ func (t *tx) requeueLeases(now int64) {
 		l := *have
 		l.NextTry, l.Changed = now+max(0, l.NextTry-t.time), t.index
 		t.del(key)
-		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
+		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 		t.put(ObjLease(l.ID), &l)
 		t.accept()
 	}

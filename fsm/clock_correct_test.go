@@ -86,7 +86,7 @@ func TestCorrectionKeepsDroppingUsers(t *testing.T) {
 	l, start := w.active("one"), w.s.Time()
 	w.moveTime(l.Expires + hour)
 	w.moveTime(start)
-	if due, _ := w.s.LeaseQueue(l.Server, start, "", 10); len(due) != 1 {
+	if due, _ := w.s.LeaseQueue(l.Queue(), start, "", 10); len(due) != 1 {
 		t.Errorf("the user of an ended lease is dropped in %d ms", w.lease("one").NextTry-start)
 	}
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -44,6 +45,7 @@ type ConsumerPut struct {
 	// The result is CodeConflict if a later call of this consumer has already been applied.
 	Sent      int64
 	Requester *Requester // see AccessReview
+	Vault     string     // the vault whose quota a user's consumer counts against; ignored for a workload
 }
 
 // ConsumerAck records that a consumer has switched to other versions of its secrets.
@@ -88,6 +90,7 @@ type consumer struct {
 	Requester     *Requester
 	Registered    uint64 // Raft index of the last ConsumerPut
 	Denied        []bool // for each of Uses, whether access was lost; such a use has no index entry
+	Vault         string // the vault whose quota the consumer counts against
 }
 
 // consumerCall remembers the latest call of a consumer for consumerCallRetention, even after the
@@ -272,13 +275,14 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	next := consumer{
 		ID: strings.Clone(b.ID), Principal: strings.Clone(t.cmd.Principal), TTL: b.TTL, Seen: t.time, Uses: uses,
 		Changed: t.index, Requester: b.Requester, Registered: t.index, Denied: make([]bool, len(uses)),
+		Vault: strings.Clone(cmp.Or(VaultOfWorkload(t.cmd.Principal), b.Vault)),
 	}
 	if have := find[consumer](t, next.name()); have != nil {
 		for i := range uses {
 			uses[i] = preserveSince(have.Uses, uses[i])
 		}
 		t.dropUses(have)
-	} else if !t.countConsumer(next.Principal) {
+	} else if !t.countConsumer(&next) {
 		return reject(CodeLimit)
 	}
 	for i := range uses {
@@ -299,26 +303,44 @@ func usesRecorded(uses []Use) outcome {
 }
 
 // countConsumer counts a new consumer toward the cluster-wide and per-principal limits. It returns
-// false if either limit is already reached. If the principal is at its limit, its stale consumers
-// are deleted first to make room.
-func (t *tx) countConsumer(principal string) bool {
-	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
-	if own >= MaxConsumersPerPrincipal {
-		stale := uint32(0)
-		for _, c := range all[consumer](t, ObjConsumer(principal, "")) {
-			if c.expires() <= t.time {
-				t.dropConsumer(c)
-				stale++
-			}
+// false if either limit is already reached. If the principal or its vault is at its limit, stale
+// consumers are deleted first to make room.
+func (t *tx) countConsumer(c *consumer) bool {
+	principal := c.Principal
+	prefix := ObjConsumer(principal, "")
+	if t.isAtQuota(c.Vault, LimitConsumers) {
+		if VaultOfWorkload(principal) != "" {
+			prefix = ObjConsumer(ObjWorkload(c.Vault), "")
 		}
-		total, own = total-stale, own-stale
+		t.dropStaleConsumers(prefix, c.name(), staleSample)
+		t.dropStaleConsumers(prefix, "", staleSample)
+	} else if t.consumerCount(objConsumerCount(principal)) >= MaxConsumersPerPrincipal {
+		t.dropStaleConsumers(prefix, "", MaxConsumersPerPrincipal)
 	}
+	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
 	if total >= MaxConsumers || own >= MaxConsumersPerPrincipal {
 		return false
 	}
 	t.put(keyConsumers, &consumerCount{total + 1})
 	t.put(objConsumerCount(principal), &consumerCount{own + 1})
 	return true
+}
+
+// staleSample is how many consumers one search for stale ones examines if a vault is at its quota.
+// It is small, because the vault's workloads can repeat a rejected registration at a high rate.
+const staleSample = 16
+
+// dropStaleConsumers examines up to `limit` consumers whose keys have the given prefix, beginning
+// at the key `from`, and deletes the stale ones.
+func (t *tx) dropStaleConsumers(prefix, from string, limit int) {
+	for name := range t.names(prefix, from) {
+		if c := find[consumer](t, name); c != nil && c.expires() <= t.time {
+			t.dropConsumer(c)
+		}
+		if limit--; limit == 0 {
+			return
+		}
+	}
 }
 
 func (t *tx) consumerCount(name string) uint32 {

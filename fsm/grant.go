@@ -113,10 +113,7 @@ func (t *tx) recordAuthors() {
 			t.del(prefixAuthors + w.name)
 			continue
 		}
-		before, touched := t.overlay[w.name]
-		if !touched {
-			before = t.s.lookup(w.name)
-		}
+		before := t.accepted(w.name)
 		if before == nil || !bytes.Equal(before.(MACed).MACBody(), w.object.(MACed).MACBody()) {
 			t.addAuthors(w.name, t.cmd.Principal)
 		}

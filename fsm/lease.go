@@ -34,13 +34,13 @@ import (
 //	leaseterms/REVISION          leaseTerms: one revision of a role, and the number of leases that use it
 //	lease/ID                     Lease
 //	leasedue/TIME ID             index of creating and active leases, by expiry
-//	leasequeue/SERVER 0 TIME ID  index of revoking leases, by database server and time of the next attempt
+//	leasequeue/QUEUE 0 TIME ID   index of revoking leases, by Lease.Queue and time of the next attempt
 //	leasedead/ID                 index of irrevocable leases
 //	leaseof/SCOPE 0 INDEX ID     index of leases by scope (role, principal, pipeline, login or claim), oldest first
 //	leasemark/SCOPE              leaseMark: marks a scope's leases as revoked until LeaseSweep has processed them
 //
-// Each database server has its own revocation queue, so an unreachable server does not delay the
-// other servers.
+// Each vault has its own revocation queue for each database server, so an unreachable server does
+// not delay the other servers, and one vault's backlog does not delay another vault.
 
 // Limits of leases. Like those in limits.go, they must be the same on all nodes.
 const (
@@ -164,6 +164,9 @@ type LeaseRenew struct {
 
 func leaseRoleOf(vault, name string) string { return vault + "/" + name }
 
+// Queue returns the name of the lease's revocation queue, VAULT/SERVER.
+func (l *Lease) Queue() string { return l.Vault + "/" + l.Server }
+
 // due returns the cluster time at which the lease expires.
 func (l *Lease) due() int64 {
 	if l.State == LeaseCreating {
@@ -248,14 +251,14 @@ func objLeaseHash(id []byte) string          { return prefixLease + hex.EncodeTo
 func objLeaseTerms(revision [16]byte) string { return prefixLeaseTerms + LeaseText(revision) }
 func objLeaseIrrevocable(id [16]byte) string { return prefixLeaseIrrevocable + string(id[:]) }
 func leasesOf(scope string) string           { return prefixLeaseOf + scope + "\x00" }
-func leaseQueueOf(server string) string      { return prefixLeaseQueue + server + "\x00" }
+func leaseQueueOf(queue string) string       { return prefixLeaseQueue + queue + "\x00" }
 
 func objLeaseDue(at int64, id [16]byte) string {
 	return prefixLeaseDue + string(be64(uint64(at))) + string(id[:])
 }
 
-func objLeaseQueue(server string, at int64, id [16]byte) string {
-	return leaseQueueOf(server) + string(be64(uint64(at))) + string(id[:])
+func objLeaseQueue(queue string, at int64, id [16]byte) string {
+	return leaseQueueOf(queue) + string(be64(uint64(at))) + string(id[:])
 }
 
 func objLeaseOf(scope string, created uint64, id [16]byte) string {
@@ -303,11 +306,11 @@ func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, nex
 	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists up to limit leases from a database server's revocation queue, earliest first. It
+// LeaseQueue lists up to limit leases from a revocation queue (Lease.Queue), earliest first. It
 // includes only leases that are due by the cluster time `until`. Pagination works as in
 // Store.Leases.
-func (s *Store) LeaseQueue(server string, until int64, cursor string, limit int) (leases []Lease, next string) {
-	prefix := leaseQueueOf(server)
+func (s *Store) LeaseQueue(queue string, until int64, cursor string, limit int) (leases []Lease, next string) {
+	prefix := leaseQueueOf(queue)
 	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
 		return int64(binary.BigEndian.Uint64([]byte(key[len(prefix):]))) <= until
 	})
@@ -371,19 +374,18 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 	return leases, ""
 }
 
-// LeaseServers returns the database servers on which users of revoked leases still have to be
-// dropped. It maps each server to the time of its next attempt. It does one seek per server,
-// regardless of the number of leases.
-func (s *Store) LeaseServers() map[string]int64 {
+// LeaseQueues maps each revocation queue that is not empty to the time of its next attempt. It does
+// one seek per queue, regardless of the number of leases.
+func (s *Store) LeaseQueues() map[string]int64 {
 	out := map[string]int64{}
 	for from := ""; ; {
 		key, ok := s.first(prefixLeaseQueue, from)
 		if !ok {
 			return out
 		}
-		server, rest, _ := strings.Cut(key[len(prefixLeaseQueue):], "\x00")
-		out[server] = int64(binary.BigEndian.Uint64([]byte(rest)))
-		from = prefixLeaseQueue + server + "\x01"
+		queue, rest, _ := strings.Cut(key[len(prefixLeaseQueue):], "\x00")
+		out[queue] = int64(binary.BigEndian.Uint64([]byte(rest)))
+		from = prefixLeaseQueue + queue + "\x01"
 	}
 }
 
@@ -601,7 +603,7 @@ func (v *verifier) checkLeases() {
 		case LeaseCreating, LeaseActive:
 			expected[objLeaseDue(l.due(), l.ID)] = true
 		case LeaseRevoking:
-			expected[objLeaseQueue(l.Server, l.NextTry, l.ID)] = true
+			expected[objLeaseQueue(l.Queue(), l.NextTry, l.ID)] = true
 		case LeaseIrrevocable:
 			expected[objLeaseIrrevocable(l.ID)] = true
 		default:

@@ -90,7 +90,7 @@ func BenchmarkApplyLeases(b *testing.B) {
 	b.Run("outcomes", func(b *testing.B) {
 		for b.Loop() {
 			b.StopTimer()
-			queue, _ := s.LeaseQueue("db1", s.Time(), "", batch)
+			queue, _ := s.LeaseQueue("ml/db1", s.Time(), "", batch)
 			if len(queue) < batch {
 				b.Skip("the queue is empty")
 			}

@@ -114,7 +114,7 @@ func (t *tx) beginRevocation(l Lease) {
 	t.clearDue(&l)
 	l.State, l.Tries, l.NextTry, l.Changed = LeaseRevoking, 0, t.time, t.index
 	t.put(ObjLease(l.ID), &l)
-	t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
+	t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 }
 
 // forgetLease deletes a lease and its index entries.
@@ -123,7 +123,7 @@ func (t *tx) forgetLease(l *Lease) {
 	case LeaseCreating, LeaseActive:
 		t.clearDue(l)
 	case LeaseRevoking:
-		t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
+		t.del(objLeaseQueue(l.Queue(), l.NextTry, l.ID))
 	case LeaseIrrevocable:
 		t.del(objLeaseIrrevocable(l.ID))
 	}
@@ -378,7 +378,7 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 		t.forgetLease(&l)
 		return
 	}
-	t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
+	t.del(objLeaseQueue(l.Queue(), l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
 		// The lease was never activated, so a former leader's request to create the database user
@@ -394,7 +394,7 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 		l.State, l.NextTry = LeaseIrrevocable, 0
 		t.put(objLeaseIrrevocable(l.ID), &marker{})
 	} else {
-		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
+		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 	}
 	t.put(ObjLease(l.ID), &l)
 }
@@ -409,7 +409,7 @@ func (b *LeaseRetry) apply(t *tx) outcome {
 	return t.updateIrrevocableLeases(b.IDs, func(l Lease) {
 		t.del(objLeaseIrrevocable(l.ID))
 		l.State, l.Tries, l.NextTry, l.Changed = LeaseRevoking, 0, t.time, t.index
-		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
+		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 		t.put(ObjLease(l.ID), &l)
 	})
 }

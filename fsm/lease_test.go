@@ -117,12 +117,12 @@ func TestLeaseLives(t *testing.T) {
 	w.sweep()
 	l = w.state("a", fsm.LeaseRevoking)
 	w.want(fsm.CodeConflict, w.renew("a", w.Now()+1000))
-	if queue, next := w.s.LeaseQueue("db1", w.s.Time(), "", 10); len(queue) != 1 || queue[0].ID != l.ID || next != "" {
+	if queue, next := w.s.LeaseQueue("ml/db1", w.s.Time(), "", 10); len(queue) != 1 || queue[0].ID != l.ID || next != "" {
 		t.Errorf("queue %+v", queue)
 	}
 	w.ok(w.Outcomes(dropped(l)))
 	w.gone("a")
-	if targets := w.s.LeaseServers(); len(targets) != 0 {
+	if targets := w.s.LeaseQueues(); len(targets) != 0 {
 		t.Errorf("targets %v", targets)
 	}
 }
@@ -305,7 +305,7 @@ func TestLeasesRevokedTogether(t *testing.T) {
 				w.ok(w.Sweep(fsm.MaxLeaseBatch))
 			}
 			w.sweep()
-			queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 2*n)
+			queue, _ := w.s.LeaseQueue("ml/db1", w.s.Time(), "", 2*n)
 			if len(queue) != n+1 {
 				t.Errorf("%d are revoked, not %d", len(queue), n+1)
 			}
@@ -338,7 +338,7 @@ func TestIrrevocableLeases(t *testing.T) {
 		} else {
 			last = pause
 		}
-		if queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 10); len(queue) != 1 ||
+		if queue, _ := w.s.LeaseQueue("ml/db1", w.s.Time(), "", 10); len(queue) != 1 ||
 			queue[0].ID != fsmtest.LeaseID("b") {
 			t.Errorf("try %d: the queue is %+v", try, queue)
 		}
@@ -397,7 +397,7 @@ func TestLeasesExpireTogether(t *testing.T) {
 	}
 	w.later(3_700_000)
 	w.sweep()
-	if queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 2*n); len(queue) != n {
+	if queue, _ := w.s.LeaseQueue("ml/db1", w.s.Time(), "", 2*n); len(queue) != n {
 		t.Errorf("%d of %d are revoked", len(queue), n)
 	}
 	if _, ok := w.s.LeasesDue(); ok {
@@ -409,12 +409,12 @@ func TestLeasesExpireTogether(t *testing.T) {
 	w.sweep()
 	w.state("late", fsm.LeaseRevoking)
 	var list []fsm.LeaseOutcome
-	queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", fsm.MaxLeaseBatch)
+	queue, _ := w.s.LeaseQueue("ml/db1", w.s.Time(), "", fsm.MaxLeaseBatch)
 	for _, l := range queue {
 		list = append(list, dropped(l))
 	}
 	w.ok(w.Outcomes(list...))
-	if rest, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 2*n); len(rest) != n+1-fsm.MaxLeaseBatch {
+	if rest, _ := w.s.LeaseQueue("ml/db1", w.s.Time(), "", 2*n); len(rest) != n+1-fsm.MaxLeaseBatch {
 		t.Errorf("%d are left", len(rest))
 	}
 }

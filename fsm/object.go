@@ -30,9 +30,9 @@ type storedKind struct {
 // they sort numerically, and hashes are hex-encoded. In this package, an object's "name" is its
 // database key.
 //
-// To store a new type, add a line here, and choose its grantClass. Besides these objects, the
-// database contains the audit log (internal/auditlog), the position of the last applied Raft entry,
-// and some counters (store.go).
+// To store a new type, add a line here, choose its grantClass, and say what bounds it (quota.go).
+// Besides these objects, the database contains the audit log (internal/auditlog), the position of
+// the last applied Raft entry, and some counters (store.go).
 var stored = map[string]storedKind{
 	"cluster": {object: &Cluster{}, grant: noGrant, readable: true},
 	"level":   {object: &level{}, grant: noGrant},
@@ -117,11 +117,13 @@ var stored = map[string]storedKind{
 	"lease":      {object: &Lease{}, grant: noGrant, readable: true, uncached: true}, // ID
 	"leasemark":  {object: &leaseMark{}, grant: noGrant},                             // SCOPE
 	"leasedue":   {object: &marker{}, grant: noGrant, uncached: true},                // TIME ID
-	"leasequeue": {object: &marker{}, grant: noGrant, uncached: true},                // SERVER NUL TIME ID
+	"leasequeue": {object: &marker{}, grant: noGrant, uncached: true},                // VAULT / SERVER NUL TIME ID
 	"leasedead":  {object: &marker{}, grant: noGrant, uncached: true},                // ID
 	"leaseof":    {object: &marker{}, grant: noGrant, uncached: true},                // SCOPE NUL INDEX ID
 
 	"upstream": {object: &Upstream{}, grant: grantOfEditors, readable: true}, // VAULT / NAME
+
+	"usage": {object: &Usage{}, grant: noGrant}, // VAULT
 
 	"consumer":     {object: &consumer{}, grant: noGrant},               // PRINCIPAL / ID
 	"consumercall": {object: &consumerCall{}, grant: noGrant},           // PRINCIPAL / ID

@@ -37,6 +37,10 @@ const (
 	MaxRotationRecords = 50   // finished attempts retained per secret
 )
 
+// MaxRotationBytes is the maximum total Rotation.Size, because the leader keeps all rotations in
+// memory.
+const MaxRotationBytes = 64 << 20
+
 // RotationState is the progress of a rotation attempt. The numbers are part of the log format.
 type RotationState uint8
 
@@ -101,6 +105,16 @@ type Rotation struct {
 
 	DryRunFailure string // why the last dry run failed; see RotationTested
 	DryRunAt      int64  // cluster time of that failure
+}
+
+// Size estimates the bytes that the rotation takes in the leader's memory. It depends only on the
+// settings.
+func (r *Rotation) Size() int {
+	size := 1024 + 2*(len(r.Vault)+len(r.Path)) + len(r.Cron) + len(r.Zone) + len(r.Window)
+	for _, o := range r.Options {
+		size += 32 + len(o.Name) + len(o.Value)
+	}
+	return size
 }
 
 // RotationOverdueAfter is how late a rotation must be to count as overdue. It is longer than normal

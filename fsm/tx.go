@@ -33,6 +33,8 @@ type tx struct {
 	order   []string          // keys of the overlay map, for deterministic iteration
 	staged  []staged          // changes of the current command
 
+	usageStaged bool // see stageUsage
+
 	events, stagedEvents []Event // events of earlier commands, and of the current command
 
 	batch any // a *pebble.Batch; see batchOf
@@ -64,6 +66,11 @@ func (t *tx) lookup(name string) object {
 			return t.staged[i].object
 		}
 	}
+	return t.accepted(name)
+}
+
+// accepted is like lookup, but ignores the staged changes of the current command.
+func (t *tx) accepted(name string) object {
 	if o, ok := t.overlay[name]; ok {
 		return o
 	}
@@ -77,6 +84,7 @@ func (t *tx) del(name string) { t.staged = append(t.staged, staged{name: name}) 
 
 // accept makes the current command's changes visible to later commands in the same Raft entry.
 func (t *tx) accept() {
+	t.stageUsage()
 	for _, w := range t.staged {
 		if t.overlay == nil {
 			t.overlay = make(map[string]object)
@@ -93,7 +101,7 @@ func (t *tx) accept() {
 // discard drops the staged changes of the current command.
 func (t *tx) discard() {
 	clear(t.staged)
-	t.staged = t.staged[:0]
+	t.staged, t.usageStaged = t.staged[:0], false
 	t.stagedEvents = t.stagedEvents[:0]
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -309,6 +310,9 @@ func FromResult(r fsm.Result) error {
 		return nil
 	}
 	e := &Error{Reason: byCode(r.Code)}
+	if q, ok := r.Value.(*fsm.QuotaExceeded); ok {
+		e.Message = QuotaReached(q.Vault, q.Quota, q.Limit.Max(q.Quota), q.Limit.String())
+	}
 	if r.Code == fsm.CodeRotating {
 		e.Message = "a rotation of this secret is in progress: wait until it has finished (`hizo rotation status`), or cancel it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` cancels it too"
 	}
@@ -317,6 +321,17 @@ func FromResult(r fsm.Result) error {
 		e.Info = map[string]string{hizov1.InfoCurrentVersion: strconv.FormatUint(uint64(r.Version), 10)}
 	}
 	return e
+}
+
+// QuotaReached returns the message for a vault whose quota, in percent, allows only the given
+// amount of a limit. The name of the limit may be empty.
+func QuotaReached(vault string, quota uint32, amount int64, limit string) string {
+	next := fmt.Sprintf("a cluster-wide SecurityEngineer can raise it with `hizo vault delegate %s --quota PERCENT`", vault)
+	if quota == 100 {
+		next = "no higher quota is possible, so use less or split the vault"
+	}
+	return fmt.Sprintf("vault %s has reached its quota of %s (%d%%): %s", vault,
+		strings.TrimSpace(fmt.Sprint(amount, " ", limit)), quota, next)
 }
 
 // Invalid returns the error for an invalid request field.

@@ -114,6 +114,9 @@ type Attempt struct {
 
 	vaultRoles vaultRoles // the result of the last call to bindingsIn
 
+	account   Account // set by chargeVault if a quota applies
+	overQuota bool    // whether the call was denied while its vault was out of requests
+
 	confirmed bool       // whether the call requires a passkey signature; see needsSignature
 	signed    *signature // the verified passkey signature, or nil
 	start     *start     // set if the call carries a login credential instead of a token; see Gate.Start
@@ -200,8 +203,9 @@ func ForSubject(err error, subject int) error {
 type Result struct {
 	View
 	fsm.Result
-	Caller *Caller
-	Now    int64 // cluster time of the decision in Unix milliseconds
+	Caller  *Caller
+	Now     int64   // cluster time of the decision in Unix milliseconds
+	Account Account // who is charged for what the call holds
 
 	gate      *Gate
 	origin    origin

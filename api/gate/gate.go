@@ -323,6 +323,9 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 	if len(a.Caller.Roles) > 0 || denied == nil && needsPermission {
 		a.Caller.limits.MarkPrivileged(g.clock())
 	}
+	if err := g.chargeVault(c, a, denied == nil); err != nil {
+		return nil, err
+	}
 	if denied != nil {
 		return nil, g.deny(ctx, c, a, verdicts, denied)
 	}
@@ -397,7 +400,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 func (a *Attempt) newResult(result fsm.Result) *Result {
 	return &Result{
 		View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(),
-		subjects: a.Subjects, oneRecord: a.start != nil,
+		subjects: a.Subjects, oneRecord: a.start != nil, Account: a.Account(),
 	}
 }
 

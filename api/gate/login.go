@@ -137,7 +137,10 @@ func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Co
 			return err
 		}
 		if proven && charged != nil && l.spentCode(ctx, a) == fsm.CodeOK {
-			if err := charged.Prove(l.Account.String(), g.clock()); err != nil {
+			if err = charged.Prove(l.Account.String(), g.clock()); err == nil {
+				err = g.chargeLogin(l.Account.String())
+			}
+			if err != nil {
 				g.metrics.rateLimited.Inc()
 				g.throttle.count(countKey{
 					principal: l.Account.String(), action: actionLogin, decision: fsm.Failed, detail: detailStopped,

@@ -191,12 +191,13 @@ func (g *Gate) countForged(a *Attempt, err error) {
 }
 
 // recordRejection commits the audit records of a denied or failed call. If the caller has exceeded
-// its rate of such records, or the disks are full, it only counts the call, and succeeds too. The
-// client must learn the real error: to an agent, any other would mean that it can keep its values.
+// its rate of such records, its vault is out of requests, or the disks are full, it only counts the
+// call, and succeeds too. The client must learn the real error: to an agent, any other would mean
+// that it can keep its values.
 func (g *Gate) recordRejection(
 	ctx context.Context, c *Call, a *Attempt, decision fsm.Decision, build func() ([]fsm.Audit, error),
 ) error {
-	if a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects)) != nil {
+	if a.overQuota || a.Caller.limits.AllowDenial(g.clock(), len(a.Subjects)) != nil {
 		g.throttle.countRateLimited(a, decision)
 		return g.confirmDecision(ctx, a)
 	}

@@ -867,6 +867,7 @@ type Vault struct {
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	QuotaPercent  uint32                 `protobuf:"varint,4,opt,name=quota_percent,json=quotaPercent,proto3" json:"quota_percent,omitempty"` // 0 if the vault is not delegated
 	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`                                    // what a delegated vault can reach
+	Usage         []*QuotaUsage          `protobuf:"bytes,6,rep,name=usage,proto3" json:"usage,omitempty"`                                    // only for the vault's SecurityEngineers, and for Auditors
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -936,6 +937,73 @@ func (x *Vault) GetAllow() []string {
 	return nil
 }
 
+func (x *Vault) GetUsage() []*QuotaUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+type QuotaUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Limit         string                 `protobuf:"bytes,1,opt,name=limit,proto3" json:"limit,omitempty"` // such as "pipelines" or "secret bytes"
+	Used          int64                  `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
+	Max           int64                  `protobuf:"varint,3,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuotaUsage) Reset() {
+	*x = QuotaUsage{}
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotaUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotaUsage) ProtoMessage() {}
+
+func (x *QuotaUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotaUsage.ProtoReflect.Descriptor instead.
+func (*QuotaUsage) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *QuotaUsage) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
+func (x *QuotaUsage) GetUsed() int64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *QuotaUsage) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
 type DelegateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
@@ -950,7 +1018,7 @@ type DelegateRequest struct {
 
 func (x *DelegateRequest) Reset() {
 	*x = DelegateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1030,7 @@ func (x *DelegateRequest) String() string {
 func (*DelegateRequest) ProtoMessage() {}
 
 func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1043,7 @@ func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateRequest.ProtoReflect.Descriptor instead.
 func (*DelegateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DelegateRequest) GetName() string {
@@ -1016,7 +1084,7 @@ type DelegateResponse struct {
 
 func (x *DelegateResponse) Reset() {
 	*x = DelegateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1096,7 @@ func (x *DelegateResponse) String() string {
 func (*DelegateResponse) ProtoMessage() {}
 
 func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1109,7 @@ func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateResponse.ProtoReflect.Descriptor instead.
 func (*DelegateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DelegateResponse) GetVault() *Vault {
@@ -1070,7 +1138,7 @@ type ShareRequest struct {
 
 func (x *ShareRequest) Reset() {
 	*x = ShareRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1150,7 @@ func (x *ShareRequest) String() string {
 func (*ShareRequest) ProtoMessage() {}
 
 func (x *ShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1163,7 @@ func (x *ShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
 func (*ShareRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ShareRequest) GetResource() string {
@@ -1124,7 +1192,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1136,7 +1204,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1149,7 +1217,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Share) GetResource() string {
@@ -1188,7 +1256,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1268,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1281,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
 }
 
 type ListSharesRequest struct {
@@ -1227,7 +1295,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1307,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1320,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListSharesRequest) GetAfter() string {
@@ -1279,7 +1347,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1359,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1372,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1331,7 +1399,7 @@ type ListVaultsRequest struct {
 
 func (x *ListVaultsRequest) Reset() {
 	*x = ListVaultsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1411,7 @@ func (x *ListVaultsRequest) String() string {
 func (*ListVaultsRequest) ProtoMessage() {}
 
 func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1424,7 @@ func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsRequest.ProtoReflect.Descriptor instead.
 func (*ListVaultsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListVaultsRequest) GetAfter() string {
@@ -1376,7 +1444,7 @@ type ListVaultsResponse struct {
 
 func (x *ListVaultsResponse) Reset() {
 	*x = ListVaultsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1456,7 @@ func (x *ListVaultsResponse) String() string {
 func (*ListVaultsResponse) ProtoMessage() {}
 
 func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1469,7 @@ func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsResponse.ProtoReflect.Descriptor instead.
 func (*ListVaultsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListVaultsResponse) GetVaults() []*Vault {
@@ -1446,7 +1514,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1526,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1539,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PutRequest) GetVault() string {
@@ -1557,7 +1625,7 @@ type UpdateRequest struct {
 
 func (x *UpdateRequest) Reset() {
 	*x = UpdateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1637,7 @@ func (x *UpdateRequest) String() string {
 func (*UpdateRequest) ProtoMessage() {}
 
 func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1650,7 @@ func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
 func (*UpdateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *UpdateRequest) GetVault() string {
@@ -1668,7 +1736,7 @@ type FieldsRequest struct {
 
 func (x *FieldsRequest) Reset() {
 	*x = FieldsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1748,7 @@ func (x *FieldsRequest) String() string {
 func (*FieldsRequest) ProtoMessage() {}
 
 func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1761,7 @@ func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest.ProtoReflect.Descriptor instead.
 func (*FieldsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FieldsRequest) GetRefs() []*FieldsRequest_Ref {
@@ -1720,7 +1788,7 @@ type FieldsResponse struct {
 
 func (x *FieldsResponse) Reset() {
 	*x = FieldsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1732,7 +1800,7 @@ func (x *FieldsResponse) String() string {
 func (*FieldsResponse) ProtoMessage() {}
 
 func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1745,7 +1813,7 @@ func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse.ProtoReflect.Descriptor instead.
 func (*FieldsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FieldsResponse) GetVersions() []uint32 {
@@ -1772,7 +1840,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1852,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1865,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PutResponse) GetVersion() uint32 {
@@ -1828,7 +1896,7 @@ type RevealRequest struct {
 
 func (x *RevealRequest) Reset() {
 	*x = RevealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1908,7 @@ func (x *RevealRequest) String() string {
 func (*RevealRequest) ProtoMessage() {}
 
 func (x *RevealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +1921,7 @@ func (x *RevealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealRequest.ProtoReflect.Descriptor instead.
 func (*RevealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RevealRequest) GetVault() string {
@@ -1914,7 +1982,7 @@ type RevealResponse struct {
 
 func (x *RevealResponse) Reset() {
 	*x = RevealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +1994,7 @@ func (x *RevealResponse) String() string {
 func (*RevealResponse) ProtoMessage() {}
 
 func (x *RevealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2007,7 @@ func (x *RevealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealResponse.ProtoReflect.Descriptor instead.
 func (*RevealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RevealResponse) GetVersion() uint32 {
@@ -2016,7 +2084,7 @@ type InjectRequest struct {
 
 func (x *InjectRequest) Reset() {
 	*x = InjectRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +2096,7 @@ func (x *InjectRequest) String() string {
 func (*InjectRequest) ProtoMessage() {}
 
 func (x *InjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +2109,7 @@ func (x *InjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest.ProtoReflect.Descriptor instead.
 func (*InjectRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *InjectRequest) GetRefs() []*InjectRequest_Ref {
@@ -2125,7 +2193,7 @@ type InjectResponse struct {
 
 func (x *InjectResponse) Reset() {
 	*x = InjectResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2205,7 @@ func (x *InjectResponse) String() string {
 func (*InjectResponse) ProtoMessage() {}
 
 func (x *InjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2218,7 @@ func (x *InjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse.ProtoReflect.Descriptor instead.
 func (*InjectResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *InjectResponse) GetValues() []*InjectResponse_Value {
@@ -2252,7 +2320,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2332,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2345,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StartRequest) GetLogin() isStartRequest_Login {
@@ -2382,7 +2450,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2394,7 +2462,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2407,7 +2475,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StartResponse) GetInject() *InjectResponse {
@@ -2434,7 +2502,7 @@ type ListInjectableRequest struct {
 
 func (x *ListInjectableRequest) Reset() {
 	*x = ListInjectableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2514,7 @@ func (x *ListInjectableRequest) String() string {
 func (*ListInjectableRequest) ProtoMessage() {}
 
 func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2527,7 @@ func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
 func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListInjectableRequest) GetAfter() string {
@@ -2486,7 +2554,7 @@ type ListInjectableResponse struct {
 
 func (x *ListInjectableResponse) Reset() {
 	*x = ListInjectableResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2566,7 @@ func (x *ListInjectableResponse) String() string {
 func (*ListInjectableResponse) ProtoMessage() {}
 
 func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2579,7 @@ func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
@@ -2541,7 +2609,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2621,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2634,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -2614,7 +2682,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2694,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2707,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -2667,7 +2735,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2747,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2760,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -2727,7 +2795,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2807,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2820,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2790,7 +2858,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2802,7 +2870,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2815,7 +2883,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -2856,7 +2924,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2936,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +2949,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -2906,7 +2974,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +2986,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +2999,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
@@ -2946,7 +3014,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3026,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3039,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -3010,7 +3078,7 @@ type PutMetadataRequest struct {
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3090,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3103,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -3095,7 +3163,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3175,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3188,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 type ChangeVersionsResponse struct {
@@ -3132,7 +3200,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3144,7 +3212,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3157,7 +3225,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -3176,7 +3244,7 @@ type GetIdentityRequest struct {
 
 func (x *GetIdentityRequest) Reset() {
 	*x = GetIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3256,7 @@ func (x *GetIdentityRequest) String() string {
 func (*GetIdentityRequest) ProtoMessage() {}
 
 func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3269,7 @@ func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetIdentityRequest) GetPrincipal() string {
@@ -3226,7 +3294,7 @@ type GetIdentityResponse struct {
 
 func (x *GetIdentityResponse) Reset() {
 	*x = GetIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3238,7 +3306,7 @@ func (x *GetIdentityResponse) String() string {
 func (*GetIdentityResponse) ProtoMessage() {}
 
 func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3251,7 +3319,7 @@ func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetIdentityResponse) GetIdentity() *Identity {
@@ -3315,7 +3383,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3327,7 +3395,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3340,7 +3408,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -3375,7 +3443,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3387,7 +3455,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3400,7 +3468,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListGrantsRequest) GetPrincipal() string {
@@ -3432,7 +3500,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3512,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3525,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Grant) GetName() string {
@@ -3512,7 +3580,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3592,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3605,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -3564,7 +3632,7 @@ type RevokeGrantRequest struct {
 
 func (x *RevokeGrantRequest) Reset() {
 	*x = RevokeGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +3644,7 @@ func (x *RevokeGrantRequest) String() string {
 func (*RevokeGrantRequest) ProtoMessage() {}
 
 func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +3657,7 @@ func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantRequest.ProtoReflect.Descriptor instead.
 func (*RevokeGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RevokeGrantRequest) GetUser() string {
@@ -3614,7 +3682,7 @@ type RevokeGrantResponse struct {
 
 func (x *RevokeGrantResponse) Reset() {
 	*x = RevokeGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3694,7 @@ func (x *RevokeGrantResponse) String() string {
 func (*RevokeGrantResponse) ProtoMessage() {}
 
 func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3707,7 @@ func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantResponse.ProtoReflect.Descriptor instead.
 func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 type CreateUserRequest struct {
@@ -3653,7 +3721,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3733,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3746,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -3715,7 +3783,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3795,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3808,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3791,7 +3859,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3871,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3884,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -3865,7 +3933,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +3945,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +3958,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -3917,7 +3985,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +3997,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3942,7 +4010,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -3969,7 +4037,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4049,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4062,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -4023,7 +4091,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4103,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4116,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -4094,7 +4162,7 @@ type RoleBinding struct {
 
 func (x *RoleBinding) Reset() {
 	*x = RoleBinding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4106,7 +4174,7 @@ func (x *RoleBinding) String() string {
 func (*RoleBinding) ProtoMessage() {}
 
 func (x *RoleBinding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4119,7 +4187,7 @@ func (x *RoleBinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleBinding.ProtoReflect.Descriptor instead.
 func (*RoleBinding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RoleBinding) GetRole() string {
@@ -4175,7 +4243,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4187,7 +4255,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4200,7 +4268,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -4221,7 +4289,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4233,7 +4301,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4246,7 +4314,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -4273,7 +4341,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4285,7 +4353,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4298,7 +4366,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListRolesResponse) GetBindings() []*RoleBinding {
@@ -4324,7 +4392,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4404,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4417,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -4370,7 +4438,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4382,7 +4450,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4395,7 +4463,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -4429,7 +4497,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4509,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4522,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -4482,7 +4550,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4562,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4575,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -4541,7 +4609,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4553,7 +4621,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4566,7 +4634,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -4592,7 +4660,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4672,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +4685,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -4635,7 +4703,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4715,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4728,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 type PutPolicyRequest struct {
@@ -4673,7 +4741,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4685,7 +4753,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4698,7 +4766,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -4728,7 +4796,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4740,7 +4808,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4753,7 +4821,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Policy) GetName() string {
@@ -4801,7 +4869,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4881,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4894,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -4846,7 +4914,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +4926,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +4939,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -4897,7 +4965,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4909,7 +4977,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4922,7 +4990,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -4941,7 +5009,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4953,7 +5021,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4966,7 +5034,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -4984,7 +5052,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5064,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5077,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 type ExplainRequest struct {
@@ -5045,7 +5113,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5125,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5138,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -5110,7 +5178,7 @@ type GetPermissionsRequest struct {
 
 func (x *GetPermissionsRequest) Reset() {
 	*x = GetPermissionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5190,7 @@ func (x *GetPermissionsRequest) String() string {
 func (*GetPermissionsRequest) ProtoMessage() {}
 
 func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5203,7 @@ func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *GetPermissionsRequest) GetResources() []string {
@@ -5154,7 +5222,7 @@ type GetPermissionsResponse struct {
 
 func (x *GetPermissionsResponse) Reset() {
 	*x = GetPermissionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5166,7 +5234,7 @@ func (x *GetPermissionsResponse) String() string {
 func (*GetPermissionsResponse) ProtoMessage() {}
 
 func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5179,7 +5247,7 @@ func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
@@ -5203,7 +5271,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5215,7 +5283,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5228,7 +5296,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -5294,7 +5362,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5374,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5387,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -5447,7 +5515,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5459,7 +5527,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5472,7 +5540,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -5519,7 +5587,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5531,7 +5599,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5544,7 +5612,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -5645,7 +5713,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5725,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5738,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -5727,7 +5795,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5739,7 +5807,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5752,7 +5820,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -5789,7 +5857,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +5869,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +5882,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -5899,7 +5967,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +5979,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +5992,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -5980,7 +6048,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5992,7 +6060,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6005,7 +6073,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -6108,7 +6176,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6120,7 +6188,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6133,7 +6201,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -6197,7 +6265,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6209,7 +6277,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6222,7 +6290,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -6281,7 +6349,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6293,7 +6361,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6306,7 +6374,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -6354,7 +6422,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6366,7 +6434,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6379,7 +6447,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -6405,7 +6473,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6417,7 +6485,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6430,7 +6498,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -6449,7 +6517,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6461,7 +6529,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6474,7 +6542,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -6496,7 +6564,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6508,7 +6576,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6521,7 +6589,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -6560,7 +6628,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6572,7 +6640,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6585,7 +6653,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 type CheckpointResponse struct {
@@ -6599,7 +6667,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6611,7 +6679,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6624,7 +6692,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -6663,7 +6731,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6675,7 +6743,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6688,7 +6756,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -6748,7 +6816,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6760,7 +6828,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6773,7 +6841,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -6833,7 +6901,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6845,7 +6913,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6858,7 +6926,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 type StatusResponse struct {
@@ -6894,7 +6962,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6906,7 +6974,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6919,7 +6987,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -7084,7 +7152,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7096,7 +7164,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7109,7 +7177,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 type MembersResponse struct {
@@ -7122,7 +7190,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7134,7 +7202,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7147,7 +7215,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -7188,7 +7256,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7200,7 +7268,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7213,7 +7281,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Member) GetId() string {
@@ -7330,7 +7398,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7342,7 +7410,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7355,7 +7423,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -7374,7 +7442,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7386,7 +7454,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7399,7 +7467,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -7420,7 +7488,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7432,7 +7500,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7445,7 +7513,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -7480,7 +7548,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7492,7 +7560,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7505,7 +7573,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -7574,7 +7642,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7586,7 +7654,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7599,7 +7667,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -7619,7 +7687,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7631,7 +7699,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7644,7 +7712,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -7670,7 +7738,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7682,7 +7750,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7695,7 +7763,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -7715,7 +7783,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7727,7 +7795,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7740,7 +7808,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -7765,7 +7833,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7777,7 +7845,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7790,7 +7858,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 type MembershipSettings struct {
@@ -7804,7 +7872,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7816,7 +7884,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7829,7 +7897,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *MembershipSettings) GetStabilizeMs() int64 {
@@ -7863,7 +7931,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7875,7 +7943,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7888,7 +7956,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SetMembershipRequest) GetStabilizeMs() int64 {
@@ -7914,7 +7982,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7926,7 +7994,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7939,7 +8007,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -7960,7 +8028,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7972,7 +8040,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7985,7 +8053,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -8022,7 +8090,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8034,7 +8102,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8047,7 +8115,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -8083,7 +8151,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8095,7 +8163,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8108,7 +8176,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -8147,7 +8215,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8159,7 +8227,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8172,7 +8240,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
 }
 
 type SealResponse struct {
@@ -8183,7 +8251,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8195,7 +8263,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8208,7 +8276,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
 }
 
 type JoinTokenRequest struct {
@@ -8223,7 +8291,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8235,7 +8303,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8248,7 +8316,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -8289,7 +8357,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8301,7 +8369,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8314,7 +8382,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -8341,7 +8409,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8353,7 +8421,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8366,7 +8434,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -8393,7 +8461,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8405,7 +8473,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8418,7 +8486,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -8444,7 +8512,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8456,7 +8524,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8469,7 +8537,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -8487,7 +8555,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8499,7 +8567,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8512,7 +8580,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{131}
 }
 
 type FieldsRequest_Ref struct {
@@ -8526,7 +8594,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8538,7 +8606,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8551,7 +8619,7 @@ func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest_Ref.ProtoReflect.Descriptor instead.
 func (*FieldsRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *FieldsRequest_Ref) GetVault() string {
@@ -8588,7 +8656,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8600,7 +8668,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8613,7 +8681,7 @@ func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse_Field.ProtoReflect.Descriptor instead.
 func (*FieldsResponse_Field) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27, 0}
 }
 
 func (x *FieldsResponse_Field) GetName() string {
@@ -8642,7 +8710,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8654,7 +8722,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8667,7 +8735,7 @@ func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Ref.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *InjectRequest_Ref) GetVault() string {
@@ -8708,7 +8776,7 @@ type InjectRequest_EncryptedVariable struct {
 
 func (x *InjectRequest_EncryptedVariable) Reset() {
 	*x = InjectRequest_EncryptedVariable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8720,7 +8788,7 @@ func (x *InjectRequest_EncryptedVariable) String() string {
 func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
 func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8733,7 +8801,7 @@ func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_EncryptedVariable.ProtoReflect.Descriptor instead.
 func (*InjectRequest_EncryptedVariable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 1}
 }
 
 func (x *InjectRequest_EncryptedVariable) GetName() string {
@@ -8764,7 +8832,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8776,7 +8844,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8789,7 +8857,7 @@ func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Whole.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 2}
 }
 
 func (x *InjectRequest_Whole) GetVault() string {
@@ -8833,7 +8901,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8845,7 +8913,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8858,7 +8926,7 @@ func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Value.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Value) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *InjectResponse_Value) GetVersion() uint32 {
@@ -8900,7 +8968,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8912,7 +8980,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8925,7 +8993,7 @@ func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Variable.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Variable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 1}
 }
 
 func (x *InjectResponse_Variable) GetName() string {
@@ -8979,7 +9047,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8991,7 +9059,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9004,7 +9072,7 @@ func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Whole.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 2}
 }
 
 func (x *InjectResponse_Whole) GetVersion() uint32 {
@@ -9067,7 +9135,7 @@ type ListInjectableResponse_Secret struct {
 
 func (x *ListInjectableResponse_Secret) Reset() {
 	*x = ListInjectableResponse_Secret{}
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9079,7 +9147,7 @@ func (x *ListInjectableResponse_Secret) String() string {
 func (*ListInjectableResponse_Secret) ProtoMessage() {}
 
 func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9092,7 +9160,7 @@ func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36, 0}
 }
 
 func (x *ListInjectableResponse_Secret) GetVault() string {
@@ -9127,7 +9195,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9139,7 +9207,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9152,7 +9220,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -9189,7 +9257,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[149]
+	mi := &file_hizov1_hizo_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9201,7 +9269,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[149]
+	mi := &file_hizov1_hizo_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9214,7 +9282,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -9263,7 +9331,7 @@ type GetIdentityResponse_Credential struct {
 
 func (x *GetIdentityResponse_Credential) Reset() {
 	*x = GetIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[152]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9275,7 +9343,7 @@ func (x *GetIdentityResponse_Credential) String() string {
 func (*GetIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[152]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9288,7 +9356,7 @@ func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49, 0}
 }
 
 func (x *GetIdentityResponse_Credential) GetKind() string {
@@ -9324,7 +9392,7 @@ type GetIdentityResponse_Consumer struct {
 
 func (x *GetIdentityResponse_Consumer) Reset() {
 	*x = GetIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[153]
+	mi := &file_hizov1_hizo_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9336,7 +9404,7 @@ func (x *GetIdentityResponse_Consumer) String() string {
 func (*GetIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[153]
+	mi := &file_hizov1_hizo_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9349,7 +9417,7 @@ func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49, 1}
 }
 
 func (x *GetIdentityResponse_Consumer) GetId() string {
@@ -9398,7 +9466,7 @@ type GetPermissionsResponse_Item struct {
 
 func (x *GetPermissionsResponse_Item) Reset() {
 	*x = GetPermissionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[154]
+	mi := &file_hizov1_hizo_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9410,7 +9478,7 @@ func (x *GetPermissionsResponse_Item) String() string {
 func (*GetPermissionsResponse_Item) ProtoMessage() {}
 
 func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[154]
+	mi := &file_hizov1_hizo_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9423,7 +9491,7 @@ func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83, 0}
 }
 
 func (x *GetPermissionsResponse_Item) GetActions() []string {
@@ -9516,13 +9584,19 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
 	"\x12CreateVaultRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xa0\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xcb\x01\n" +
 	"\x05Vault\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12!\n" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12#\n" +
 	"\rquota_percent\x18\x04 \x01(\rR\fquotaPercent\x12\x14\n" +
-	"\x05allow\x18\x05 \x03(\tR\x05allow\"|\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allow\x12)\n" +
+	"\x05usage\x18\x06 \x03(\v2\x13.hizo.v1.QuotaUsageR\x05usage\"H\n" +
+	"\n" +
+	"QuotaUsage\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\tR\x05limit\x12\x12\n" +
+	"\x04used\x18\x02 \x01(\x03R\x04used\x12\x10\n" +
+	"\x03max\x18\x03 \x01(\x03R\x03max\"|\n" +
 	"\x0fDelegateRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rquota_percent\x18\x02 \x01(\rR\fquotaPercent\x12\x14\n" +
@@ -10311,7 +10385,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 156)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 157)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -10327,368 +10401,370 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*WhoAmIResponse)(nil),                  // 11: hizo.v1.WhoAmIResponse
 	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
 	(*Vault)(nil),                           // 13: hizo.v1.Vault
-	(*DelegateRequest)(nil),                 // 14: hizo.v1.DelegateRequest
-	(*DelegateResponse)(nil),                // 15: hizo.v1.DelegateResponse
-	(*ShareRequest)(nil),                    // 16: hizo.v1.ShareRequest
-	(*Share)(nil),                           // 17: hizo.v1.Share
-	(*RemoveShareResponse)(nil),             // 18: hizo.v1.RemoveShareResponse
-	(*ListSharesRequest)(nil),               // 19: hizo.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),              // 20: hizo.v1.ListSharesResponse
-	(*ListVaultsRequest)(nil),               // 21: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),              // 22: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                      // 23: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),                   // 24: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),                   // 25: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),                  // 26: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),                     // 27: hizo.v1.PutResponse
-	(*RevealRequest)(nil),                   // 28: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),                  // 29: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),                   // 30: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),                  // 31: hizo.v1.InjectResponse
-	(*StartRequest)(nil),                    // 32: hizo.v1.StartRequest
-	(*StartResponse)(nil),                   // 33: hizo.v1.StartResponse
-	(*ListInjectableRequest)(nil),           // 34: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),          // 35: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),              // 36: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 37: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 38: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 39: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 40: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 41: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 42: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 43: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 44: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 45: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 46: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),              // 47: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),             // 48: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),             // 49: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 50: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 51: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 52: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),              // 53: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),             // 54: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),               // 55: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 56: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 57: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 58: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 59: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 60: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 61: hizo.v1.RoleRequest
-	(*RoleBinding)(nil),                     // 62: hizo.v1.RoleBinding
-	(*RoleResponse)(nil),                    // 63: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 64: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 65: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 66: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 67: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 68: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 69: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 70: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 71: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 72: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 73: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 74: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 75: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 76: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 77: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 78: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 79: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 80: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),           // 81: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),          // 82: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                 // 83: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 84: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 85: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 86: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 87: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 88: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 89: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 90: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 91: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 92: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 93: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 94: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 95: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 96: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 97: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 98: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 99: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 100: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 101: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 102: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 103: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 104: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 105: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 106: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 107: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 108: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 109: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 110: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 111: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 112: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 113: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 114: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 115: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 116: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 117: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 118: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 119: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 120: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 121: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 122: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 123: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 124: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 125: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 126: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 127: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 128: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 129: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 130: hizo.v1.RemoveResponse
-	nil,                                     // 131: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 132: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 133: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 134: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 135: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 136: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 137: hizo.v1.FieldsResponse.Field
-	nil,                                     // 138: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 139: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 140: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_EncryptedVariable)(nil), // 141: hizo.v1.InjectRequest.EncryptedVariable
-	(*InjectRequest_Whole)(nil),             // 142: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 143: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 144: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 145: hizo.v1.InjectResponse.Whole
-	nil,                                     // 146: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),   // 147: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),        // 148: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 149: hizo.v1.VersionsResponse.Item
-	nil,                                     // 150: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 151: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil),  // 152: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),    // 153: hizo.v1.GetIdentityResponse.Consumer
-	(*GetPermissionsResponse_Item)(nil),     // 154: hizo.v1.GetPermissionsResponse.Item
-	nil,                                     // 155: hizo.v1.AuditRecord.ClaimsEntry
-	(*GetOverviewResponse_Item)(nil),        // 156: hizo.v1.GetOverviewResponse.Item
-	(*WhoCanRequest)(nil),                   // 157: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 158: hizo.v1.WhoCanResponse
+	(*QuotaUsage)(nil),                      // 14: hizo.v1.QuotaUsage
+	(*DelegateRequest)(nil),                 // 15: hizo.v1.DelegateRequest
+	(*DelegateResponse)(nil),                // 16: hizo.v1.DelegateResponse
+	(*ShareRequest)(nil),                    // 17: hizo.v1.ShareRequest
+	(*Share)(nil),                           // 18: hizo.v1.Share
+	(*RemoveShareResponse)(nil),             // 19: hizo.v1.RemoveShareResponse
+	(*ListSharesRequest)(nil),               // 20: hizo.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),              // 21: hizo.v1.ListSharesResponse
+	(*ListVaultsRequest)(nil),               // 22: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 23: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 24: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 25: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 26: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 27: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 28: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 29: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 30: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 31: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 32: hizo.v1.InjectResponse
+	(*StartRequest)(nil),                    // 33: hizo.v1.StartRequest
+	(*StartResponse)(nil),                   // 34: hizo.v1.StartResponse
+	(*ListInjectableRequest)(nil),           // 35: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 36: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 37: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 38: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 39: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 40: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 41: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 42: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 43: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 44: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 45: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 46: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 47: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 48: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 49: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 50: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 51: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 52: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 53: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 54: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 55: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 56: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 57: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 58: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 59: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 60: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 61: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 62: hizo.v1.RoleRequest
+	(*RoleBinding)(nil),                     // 63: hizo.v1.RoleBinding
+	(*RoleResponse)(nil),                    // 64: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 65: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 66: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 67: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 68: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 69: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 70: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 71: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 72: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 73: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 74: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 75: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 76: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 77: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 78: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 79: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 80: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 81: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 82: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 83: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 84: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 85: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 86: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 87: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 88: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 89: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 90: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 91: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 92: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 93: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 94: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 95: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 96: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 97: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 98: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 99: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 100: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 101: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 102: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 103: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 104: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 105: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 106: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 107: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 108: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 109: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 110: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 111: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 112: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 113: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 114: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 115: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 116: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 117: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 118: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 119: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 120: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 121: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 122: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 123: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 124: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 125: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 126: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 127: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 128: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 129: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 130: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 131: hizo.v1.RemoveResponse
+	nil,                                     // 132: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 133: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 134: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 135: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 136: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 137: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 138: hizo.v1.FieldsResponse.Field
+	nil,                                     // 139: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 140: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 141: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 142: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 143: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 144: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 145: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 146: hizo.v1.InjectResponse.Whole
+	nil,                                     // 147: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 148: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 149: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 150: hizo.v1.VersionsResponse.Item
+	nil,                                     // 151: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 152: hizo.v1.PutMetadataRequest.CustomEntry
+	(*GetIdentityResponse_Credential)(nil),  // 153: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 154: hizo.v1.GetIdentityResponse.Consumer
+	(*GetPermissionsResponse_Item)(nil),     // 155: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 156: hizo.v1.AuditRecord.ClaimsEntry
+	(*GetOverviewResponse_Item)(nil),        // 157: hizo.v1.GetOverviewResponse.Item
+	(*WhoCanRequest)(nil),                   // 158: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 159: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	131, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
-	62,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
-	13,  // 2: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
-	17,  // 3: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
-	13,  // 4: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	132, // 5: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	133, // 6: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	134, // 7: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	135, // 8: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	136, // 9: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	137, // 10: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	138, // 11: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	139, // 12: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	43,  // 13: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	140, // 14: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	141, // 15: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
-	142, // 16: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	143, // 17: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	144, // 18: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	145, // 19: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	3,   // 20: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
-	1,   // 21: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
-	2,   // 22: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
-	4,   // 23: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
-	30,  // 24: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
-	31,  // 25: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
-	6,   // 26: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
-	147, // 27: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
-	148, // 28: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	149, // 29: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	43,  // 30: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	150, // 31: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	151, // 32: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	57,  // 33: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
-	152, // 34: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
-	153, // 35: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
-	51,  // 36: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	62,  // 37: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
-	57,  // 38: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	62,  // 39: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
-	74,  // 40: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	154, // 41: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
-	155, // 42: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	84,  // 43: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	88,  // 44: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	91,  // 45: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	88,  // 46: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	94,  // 47: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	88,  // 48: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	91,  // 49: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	84,  // 50: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	156, // 51: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
-	107, // 52: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	146, // 53: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	39,  // 54: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	43,  // 55: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 56: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 57: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 58: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 59: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 60: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 61: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
-	7,   // 62: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 63: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 64: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 65: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	21,  // 66: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	14,  // 67: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
-	16,  // 68: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
-	16,  // 69: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
-	19,  // 70: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
-	23,  // 71: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	24,  // 72: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	25,  // 73: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	28,  // 74: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	30,  // 75: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	32,  // 76: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
-	34,  // 77: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	36,  // 78: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	38,  // 79: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	40,  // 80: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	40,  // 81: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	40,  // 82: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	41,  // 83: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	44,  // 84: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	55,  // 85: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	58,  // 86: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	60,  // 87: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	56,  // 88: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	61,  // 89: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	61,  // 90: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	64,  // 91: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	66,  // 92: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	58,  // 93: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	60,  // 94: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	67,  // 95: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	69,  // 96: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	71,  // 97: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	50,  // 98: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	53,  // 99: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	47,  // 100: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	49,  // 101: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	73,  // 102: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	75,  // 103: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	77,  // 104: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	78,  // 105: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	80,  // 106: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	157, // 107: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	81,  // 108: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	85,  // 109: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	86,  // 110: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	89,  // 111: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	92,  // 112: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	95,  // 113: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	97,  // 114: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	99,  // 115: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	101, // 116: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	103, // 117: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	105, // 118: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	119, // 119: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	121, // 120: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	123, // 121: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	125, // 122: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	110, // 123: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	127, // 124: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	128, // 125: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	129, // 126: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	108, // 127: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	109, // 128: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	112, // 129: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	114, // 130: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	116, // 131: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	118, // 132: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 133: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 134: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 135: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 136: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 137: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 138: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 139: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 140: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 141: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 142: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	22,  // 143: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	15,  // 144: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
-	17,  // 145: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
-	18,  // 146: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
-	20,  // 147: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
-	27,  // 148: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	27,  // 149: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	26,  // 150: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	29,  // 151: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	31,  // 152: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	33,  // 153: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
-	35,  // 154: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	37,  // 155: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	39,  // 156: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	46,  // 157: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	46,  // 158: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	46,  // 159: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	42,  // 160: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	45,  // 161: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	57,  // 162: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	59,  // 163: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	57,  // 164: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	57,  // 165: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	63,  // 166: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	63,  // 167: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	65,  // 168: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	57,  // 169: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	59,  // 170: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	57,  // 171: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	68,  // 172: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	70,  // 173: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	72,  // 174: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	52,  // 175: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	54,  // 176: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	48,  // 177: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	57,  // 178: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	74,  // 179: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	76,  // 180: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	74,  // 181: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	79,  // 182: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	83,  // 183: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	158, // 184: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	82,  // 185: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	84,  // 186: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	87,  // 187: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	90,  // 188: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	93,  // 189: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	96,  // 190: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	98,  // 191: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	100, // 192: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	102, // 193: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	104, // 194: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	106, // 195: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	120, // 196: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	122, // 197: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	124, // 198: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	126, // 199: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	111, // 200: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	107, // 201: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	107, // 202: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	130, // 203: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	107, // 204: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	107, // 205: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	113, // 206: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	115, // 207: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	117, // 208: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	117, // 209: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	133, // [133:210] is the sub-list for method output_type
-	56,  // [56:133] is the sub-list for method input_type
-	56,  // [56:56] is the sub-list for extension type_name
-	56,  // [56:56] is the sub-list for extension extendee
-	0,   // [0:56] is the sub-list for field type_name
+	132, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	63,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
+	14,  // 2: hizo.v1.Vault.usage:type_name -> hizo.v1.QuotaUsage
+	13,  // 3: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
+	18,  // 4: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
+	13,  // 5: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
+	133, // 6: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	134, // 7: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	135, // 8: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	136, // 9: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	137, // 10: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	138, // 11: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	139, // 12: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	140, // 13: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	44,  // 14: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	141, // 15: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	142, // 16: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
+	143, // 17: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	144, // 18: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	145, // 19: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	146, // 20: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	3,   // 21: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
+	1,   // 22: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
+	2,   // 23: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
+	4,   // 24: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
+	31,  // 25: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
+	32,  // 26: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
+	6,   // 27: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
+	148, // 28: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	149, // 29: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	150, // 30: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	44,  // 31: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	151, // 32: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	152, // 33: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	58,  // 34: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
+	153, // 35: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
+	154, // 36: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
+	52,  // 37: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	63,  // 38: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
+	58,  // 39: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	63,  // 40: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
+	75,  // 41: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	155, // 42: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
+	156, // 43: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	85,  // 44: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	89,  // 45: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	92,  // 46: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	89,  // 47: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	95,  // 48: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	89,  // 49: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	92,  // 50: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	85,  // 51: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	157, // 52: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
+	108, // 53: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	147, // 54: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	40,  // 55: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	44,  // 56: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 57: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 58: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 59: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 60: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 61: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 62: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
+	7,   // 63: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 64: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 65: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 66: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	22,  // 67: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	15,  // 68: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
+	17,  // 69: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
+	17,  // 70: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
+	20,  // 71: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
+	24,  // 72: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	25,  // 73: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	26,  // 74: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	29,  // 75: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	31,  // 76: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	33,  // 77: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	35,  // 78: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	37,  // 79: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	39,  // 80: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	41,  // 81: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	41,  // 82: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	41,  // 83: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	42,  // 84: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	45,  // 85: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	56,  // 86: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	59,  // 87: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	61,  // 88: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	57,  // 89: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	62,  // 90: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	62,  // 91: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	65,  // 92: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	67,  // 93: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	59,  // 94: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	61,  // 95: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	68,  // 96: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	70,  // 97: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	72,  // 98: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	51,  // 99: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	54,  // 100: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	48,  // 101: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	50,  // 102: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	74,  // 103: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	76,  // 104: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	78,  // 105: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	79,  // 106: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	81,  // 107: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	158, // 108: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	82,  // 109: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	86,  // 110: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	87,  // 111: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	90,  // 112: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	93,  // 113: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	96,  // 114: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	98,  // 115: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	100, // 116: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	102, // 117: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	104, // 118: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	106, // 119: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	120, // 120: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	122, // 121: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	124, // 122: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	126, // 123: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	111, // 124: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	128, // 125: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	129, // 126: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	130, // 127: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	109, // 128: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	110, // 129: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	113, // 130: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	115, // 131: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	117, // 132: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	119, // 133: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 134: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 135: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 136: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 137: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 138: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 139: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 140: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 141: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 142: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 143: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	23,  // 144: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	16,  // 145: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
+	18,  // 146: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
+	19,  // 147: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
+	21,  // 148: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
+	28,  // 149: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	28,  // 150: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	27,  // 151: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	30,  // 152: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	32,  // 153: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	34,  // 154: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	36,  // 155: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	38,  // 156: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	40,  // 157: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	47,  // 158: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	47,  // 159: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	47,  // 160: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	43,  // 161: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	46,  // 162: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	58,  // 163: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	60,  // 164: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	58,  // 165: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	58,  // 166: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	64,  // 167: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	64,  // 168: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	66,  // 169: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	58,  // 170: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	60,  // 171: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	58,  // 172: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	69,  // 173: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	71,  // 174: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	73,  // 175: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	53,  // 176: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	55,  // 177: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	49,  // 178: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	58,  // 179: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	75,  // 180: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	77,  // 181: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	75,  // 182: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	80,  // 183: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	84,  // 184: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	159, // 185: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	83,  // 186: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	85,  // 187: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	88,  // 188: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	91,  // 189: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	94,  // 190: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	97,  // 191: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	99,  // 192: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	101, // 193: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	103, // 194: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	105, // 195: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	107, // 196: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	121, // 197: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	123, // 198: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	125, // 199: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	127, // 200: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	112, // 201: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	108, // 202: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	108, // 203: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	131, // 204: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	108, // 205: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	108, // 206: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	114, // 207: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	116, // 208: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	118, // 209: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	118, // 210: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	134, // [134:211] is the sub-list for method output_type
+	57,  // [57:134] is the sub-list for method input_type
+	57,  // [57:57] is the sub-list for extension type_name
+	57,  // [57:57] is the sub-list for extension extendee
+	0,   // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -10698,33 +10774,33 @@ func file_hizov1_hizo_proto_init() {
 	}
 	file_hizov1_access_proto_init()
 	file_hizov1_overview_proto_init()
-	file_hizov1_hizo_proto_msgTypes[19].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[21].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[23].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[20].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[22].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[24].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[32].OneofWrappers = []any{
+	file_hizov1_hizo_proto_msgTypes[25].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[33].OneofWrappers = []any{
 		(*StartRequest_Jwt)(nil),
 		(*StartRequest_SecretId)(nil),
 		(*StartRequest_Certificate)(nil),
 		(*StartRequest_Spiffe)(nil),
 	}
-	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[58].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[64].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[87].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[90].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[93].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[104].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[106].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[118].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[51].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[59].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[76].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[88].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[91].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[105].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[107].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[119].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   156,
+			NumMessages:   157,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

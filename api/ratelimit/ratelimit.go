@@ -8,7 +8,10 @@ package ratelimit
 
 import (
 	"cmp"
+	"math"
+	"math/rand/v2"
 	"net/netip"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,6 +25,7 @@ import (
 // Config holds the rates. Zero values select the defaults, which docs/reference/limits.md lists.
 type Config struct {
 	Principal limit.Rate // requests per principal
+	Vault     limit.Rate // requests of a delegated vault with a quota of 100%
 	Self      limit.Rate // requests per principal for actions that need no permission
 	// denials per principal that get their own audit record; further denials are only counted
 	Denials limit.Rate
@@ -35,6 +39,7 @@ type Config struct {
 // WithDefaults returns c with each zero value replaced by its default.
 func (c Config) WithDefaults() Config {
 	c.Principal = cmp.Or(c.Principal, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
+	c.Vault = cmp.Or(c.Vault, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
 	c.Self = cmp.Or(c.Self, limit.Rate{Every: 100 * time.Millisecond, Burst: 50})
 	c.Denials = cmp.Or(c.Denials, limit.Rate{Every: 200 * time.Millisecond, Burst: 50})
 	c.Unprivileged = cmp.Or(c.Unprivileged, limit.Rate{Every: 10 * time.Second, Burst: 5000})
@@ -72,6 +77,7 @@ type Limiter struct {
 
 	mu         sync.Mutex
 	principals map[string]*Principal
+	vaults     map[string]*rate.Limiter // one for each delegated vault that has had a request
 }
 
 // New returns a Limiter whose token buckets are full. A part of each overall limit is reserved for
@@ -86,6 +92,7 @@ func New(c Config, known *limit.KnownNetworks) *Limiter {
 		failedLoginRecords: limit.NewLimiter(failedLoginRecords, known),
 		anonymousRecords:   anonymousRecords.Limiter(),
 		principals:         make(map[string]*Principal),
+		vaults:             make(map[string]*rate.Limiter),
 	}
 }
 
@@ -158,6 +165,28 @@ func (l *Limiter) MayAuditAnonymous() bool { return l.anonymousRecords.Allow() }
 // since the last Drain.
 func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 	return l.unauthenticated.Drain(), l.logins.Drain(), l.ceremonies.Drain()
+}
+
+// AllowVaultRequest counts one request against a delegated vault's part of Config.Vault. The quota
+// is in percent. A job cannot take the last tenth of the burst, so that the vault's people can still
+// act while its jobs use the whole rate.
+func (l *Limiter) AllowVaultRequest(vault string, quota uint32, job bool, now time.Time) error {
+	perSecond := rate.Every(l.config.Vault.Every) * rate.Limit(quota) / 100
+	burst := max(1, l.config.Vault.Burst*int(quota)/100)
+	l.mu.Lock()
+	bucket := l.vaults[vault]
+	if bucket == nil || bucket.Limit() != perSecond {
+		bucket = rate.NewLimiter(perSecond, burst)
+		l.vaults[strings.Clone(vault)] = bucket
+	}
+	l.mu.Unlock()
+	if (!job || bucket.TokensAt(now) >= float64(1+burst/10)) && bucket.AllowN(now, 1) {
+		return nil
+	}
+	// Spread out the retries, because many jobs may start at once.
+	err := apierror.RateLimited(time.Duration(float64(time.Second)/float64(perSecond)) + rand.N(500*time.Millisecond))
+	err.Message = apierror.QuotaReached(vault, quota, int64(math.Round(float64(perSecond))), "requests per second")
+	return err
 }
 
 // Principal holds the rate limits of one user or workload. All its tokens share them.

@@ -65,9 +65,10 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 // separate limit on open streams.
 type admission struct {
 	client  limit.Client
-	bytes   *limit.Pool // memory pool for a large request and its decoded form
-	unread  *limit.Pool // memory pool for a response that the client is slow to read
-	streams *limit.Pool // pool of stream slots; nil if the call is not a stream
+	account gate.Account // set if authenticated is true
+	bytes   *limit.Pool  // memory pool for a large request and its decoded form
+	unread  *limit.Pool  // memory pool for a response that the client is slow to read
+	streams *limit.Pool  // pool of stream slots; nil if the call is not a stream
 	slot    *limit.Slot
 	turn    *turn // the connection's slot in the handshake queue; released when its first call finishes
 	cancel  context.CancelCauseFunc
@@ -158,9 +159,9 @@ func (s *Server) admit(
 	// Treat gRPC reflection streams as unauthenticated, so that they time out. Their handler never
 	// checks the token, so nothing else would end them.
 	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
-		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
-		a.principal = principal
-		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
+		a.principal, a.account = principal, s.gate.AccountOf(principal)
+		a.authenticated, a.client, a.bytes, a.unread = true, a.account.Client(), s.incoming, s.unread
+		a.slot, ok = a.account.TakeBeyondQuota(s.incoming, callSize, stop(gate.TooManyCalls)) // it may be a revocation
 	} else {
 		a.slot, ok = slots.Take(addr, stop(gate.TooManyCalls))
 	}
@@ -179,13 +180,16 @@ func (a *admission) releaseSlot() {
 // reserve reserves size bytes of memory until the handler returns. If the memory is not available,
 // it cancels the call and returns the error for the client.
 func (a *admission) reserve(ctx context.Context, size int) error {
-	return a.hold(ctx, a.bytes, a.client, size, gate.TooManyBytes)
+	return a.hold(ctx, a.bytes, a.account, a.client, size, gate.TooManyBytes)
 }
 
-func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Client, size int, why string) error {
+func (a *admission) hold(
+	ctx context.Context, pool *limit.Pool, who gate.Account, client limit.Client, size int, why string,
+) error {
 	stop := a.stop(why)
-	slot, ok := pool.Take(client, size, stop)
+	slot, ok := pool.TakeWithin(who.Quota(), client, size, stop)
 	if !ok {
+		a.cancel(who.PoolError(pool, size, why))
 		stop()
 		return context.Cause(ctx)
 	}
@@ -257,7 +261,8 @@ func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if again {
 		return nil
 	}
-	if err := a.hold(ctx, a.streams, limit.Principal(s.gate.TokenOwner(ctx)), 1, gate.TooManyCalls); err != nil {
+	who := s.gate.AccountOf(s.gate.TokenOwner(ctx))
+	if err := a.hold(ctx, a.streams, who, who.Client(), 1, gate.TooManyCalls); err != nil {
 		return err
 	}
 	go func() {

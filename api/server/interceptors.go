@@ -82,7 +82,7 @@ func (s *Server) interceptUnary(
 	}
 	s.waitForLeaderIfNeeded(ctx, info.FullMethod)
 	if a, ok := admissionOf(ctx); ok && a.authenticated && !overload.IsLongPoll(info.FullMethod) {
-		done, ok := s.shedder.Admit(ctx, a.principal)
+		done, ok := s.shedder.Admit(ctx, a.client[0].Name) // a delegated vault counts as one principal
 		if !ok {
 			s.gate.CountRejected(gate.ClientAddr(ctx), a.principal, gate.TooManyCalls)
 			return nil, apierror.New(hizov1.ReasonOverloaded)

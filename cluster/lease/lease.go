@@ -51,7 +51,7 @@ type Config struct {
 	Logger        *slog.Logger
 	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
 	CreateTimeout time.Duration // timeout for creating one user; default 20 s, less than the client's timeout
-	Workers       int           // concurrent calls per database server; default 4
+	Workers       int           // concurrent calls per vault and server; default 4
 	BatchSize     int           // leases handled per log entry; default 64, at most fsm.MaxLeaseBatch
 	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
 }
@@ -62,10 +62,10 @@ type Engine struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]*slots // semaphores by database server; an entry is removed when its server has no calls
+	slots map[string]*slots // semaphores by VAULT/SERVER; an entry is removed when it has no calls
 }
 
-// slots is a semaphore that limits concurrent calls to one database server.
+// slots is a semaphore that limits one vault's concurrent calls to one database server.
 type slots struct {
 	taken chan struct{} // one element per running call
 	calls int           // number of running or waiting calls; guarded by Engine.mu
@@ -102,7 +102,7 @@ func (e *Engine) Check(kind string, config map[string]string) error {
 }
 
 // Server returns a string that identifies the database server in a lease role's configuration.
-// Roles with the same server share one revocation queue.
+// Roles with the same vault and server share one revocation queue.
 func Server(kind string, config map[string]string) string {
 	if socket := config["socket"]; socket != "" {
 		return kind + " " + socket
@@ -189,18 +189,19 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 }
 
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
-// server, so a hung server blocks only a few clients. The wait for a turn and the call itself may
-// each take Config.CreateTimeout. The call is repeated while the server is busy.
+// vault and server, so a hung server blocks only a few clients. The wait for a turn and the call
+// itself may each take Config.CreateTimeout. The call is repeated while the server is busy.
 func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.Context, target.Users) error) error {
 	users, err := e.usersOfKind(role.Target)
 	if err != nil {
 		return err
 	}
+	key := role.Vault + "/" + role.Server
 	e.mu.Lock()
-	s, ok := e.slots[role.Server]
+	s, ok := e.slots[key]
 	if !ok {
 		s = &slots{taken: make(chan struct{}, 2*e.cfg.Workers)}
-		e.slots[role.Server] = s
+		e.slots[key] = s
 	}
 	s.calls++
 	e.mu.Unlock()
@@ -208,7 +209,7 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		if s.calls--; s.calls == 0 {
-			delete(e.slots, role.Server)
+			delete(e.slots, key)
 		}
 	}()
 	select {

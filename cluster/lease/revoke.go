@@ -19,7 +19,7 @@ var errTampered = errors.New("the lease or its role was changed outside the clus
 
 // RunLeaderTask expires the leases that are due and drops their users, until ctx is done. It runs
 // two goroutines:
-//   - `sweep` moves due leases to their database server's revocation queue. It commits one batch at
+//   - `sweep` moves due leases to the queue of their vault and server. It commits one batch at
 //     a time, so that a mass expiry does not starve other requests.
 //   - `dispatch` starts a worker for each queue with due leases, so that a server that is down
 //     delays only its own queue.
@@ -98,21 +98,21 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var mu sync.Mutex
-	busy := map[string]bool{} // database servers for which a drainQueue goroutine is running
+	busy := map[string]bool{} // queues for which a drainQueue goroutine is running
 	ended := make(chan struct{}, 1)
 	for {
 		changed := t.Store().Notable()
 		var next int64
 		known := false
-		for server, at := range t.Store().LeaseServers() {
+		for queue, at := range t.Store().LeaseQueues() {
 			mu.Lock()
-			working := busy[server]
+			working := busy[queue]
 			if !working && at <= t.Now().UnixMilli() {
-				busy[server], working = true, true
+				busy[queue], working = true, true
 				wg.Go(func() {
-					e.drainQueue(ctx, t, server)
+					e.drainQueue(ctx, t, queue)
 					mu.Lock()
-					delete(busy, server)
+					delete(busy, queue)
 					mu.Unlock()
 					select {
 					case ended <- struct{}{}:
@@ -133,17 +133,17 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	}
 }
 
-// drainQueue drops the users that are due for revocation at one database server. Each batch
+// drainQueue drops the users that are due for revocation in one queue. Each batch
 // continues where the previous batch ended. Starting from the front of the queue every time would
 // be slow, because the storage engine would have to skip all deleted entries.
-func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, server string) {
+func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, queue string) {
 	slot, handled := "", 0
 	down := map[[16]byte]outage{}
 	for ctx.Err() == nil {
-		leases, next := t.Store().LeaseQueue(server, t.Now().UnixMilli(), slot, e.cfg.BatchSize)
+		leases, next := t.Store().LeaseQueue(queue, t.Now().UnixMilli(), slot, e.cfg.BatchSize)
 		if len(leases) > 0 {
 			begin := time.Now()
-			if !e.processBatch(ctx, t, server, leases, down) {
+			if !e.processBatch(ctx, t, leases[0].Server, leases, down) {
 				return
 			}
 			handled += len(leases)

@@ -12,10 +12,10 @@ import (
 func TestServersWithoutCallsAreForgotten(t *testing.T) {
 	e := New(Config{Users: map[string]target.Users{"kind": nil}})
 	for i := range 100 {
-		role := fsm.LeaseRole{Target: "kind", Server: fmt.Sprint("server", i)}
+		role := fsm.LeaseRole{Vault: "ml", Target: "kind", Server: fmt.Sprint("server", i)}
 		err := e.call(t.Context(), role, func(ctx context.Context, _ target.Users) error {
 			err := e.call(ctx, role, func(context.Context, target.Users) error { return nil })
-			if e.slots[role.Server] == nil {
+			if e.slots["ml/"+role.Server] == nil {
 				t.Error("a server is forgotten during a call")
 			}
 			return err

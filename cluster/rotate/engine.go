@@ -93,7 +93,7 @@ type runner struct {
 	entries  map[string]*entry
 	finished chan *entry
 	workers  sync.WaitGroup
-	busy     map[string]int // running workers, by kind of target
+	busy     map[string]int // running workers, by kind of target and by VAULT/KIND
 	retrying map[string]int // workers that are retrying a failed step, by kind of target
 }
 
@@ -214,7 +214,8 @@ func (t *runner) dispatch(ctx context.Context) time.Duration {
 }
 
 // startWorker starts a worker unless this kind of target has reached its worker limit. Retries may
-// use only half of the workers, so that servers that hang cannot block the healthy rotations.
+// use only half of the workers, so that servers that hang cannot block the healthy rotations. A
+// delegated vault may use its quota of the workers, and at least one.
 func (t *runner) startWorker(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
@@ -224,8 +225,13 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
 		return
 	}
+	own := e.r.Vault + "/" + kind
+	if d, ok := t.Store().Delegation(e.r.Vault); ok && t.busy[own] >= max(1, t.cfg.Workers*int(d.Quota)/100) {
+		return
+	}
 	e.running, e.kind, e.retry = true, kind, retry
 	t.busy[kind]++
+	t.busy[own]++
 	if retry {
 		t.retrying[kind]++
 	}
@@ -243,6 +249,7 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 func (t *runner) workerDone(e *entry) {
 	e.running = false
 	t.busy[e.kind]--
+	t.busy[e.r.Vault+"/"+e.kind]--
 	if e.retry {
 		t.retrying[e.kind]--
 	}

@@ -12,9 +12,10 @@ import (
 	"time"
 )
 
-// Client identifies who a limit applies to. It holds either one principal, or the networks that
-// contain the client's address, widest first. An IPv4 client has one entry, its address. An IPv6
-// client has three, because it may own a whole /48, /56 or /64 network.
+// Client identifies who a limit applies to. It holds one principal, a group and one of its
+// principals, or the networks that contain the client's address, widest first. An IPv4 client has
+// one entry, its address. An IPv6 client has three, because it may own a whole /48, /56 or /64
+// network.
 type Client []Key
 
 // Key identifies a principal, or one of the nested networks of a Client.

@@ -52,6 +52,21 @@ func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 // Take acquires a slot of the given size, or returns false. The `end` callback runs if the slot is
 // later evicted for another client. The callback must not block.
 func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
+	return p.TakeWithin(0, who, size, end)
+}
+
+// Share returns the given percentage of the pool's capacity, and at least 1. For 0, it returns the
+// limit per client.
+func (p *Pool) Share(percent int) int {
+	if percent == 0 {
+		return p.each
+	}
+	return max(1, int(int64(p.size)*int64(percent)/100))
+}
+
+// TakeWithin is like Take, but limits all clients with the same first key to Share(percent).
+func (p *Pool) TakeWithin(percent int, who Client, size int, end func()) (*Slot, bool) {
+	most := p.Share(percent)
 	var ended []*Slot
 	defer func() {
 		for _, other := range ended {
@@ -63,7 +78,7 @@ func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	for {
 		var other *Slot
 		own := p.root.members[who[0]]
-		if own.inUse()+size > p.each {
+		if own.inUse()+size > most {
 			if own != nil {
 				other = own.victim(who[1:], size)
 			}
@@ -107,11 +122,18 @@ func (p *Pool) Used() int {
 	return p.root.used
 }
 
-// UsedBy returns the capacity that a principal, or the outermost network of a client, holds.
+// UsedBy returns the capacity that all clients with the same first key hold. For a principal, that
+// includes what it holds as a member of groups.
 func (p *Pool) UsedBy(who Client) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.root.members[who[0]].inUse()
+	used := p.root.members[who[0]].inUse()
+	if len(who) == 1 {
+		for _, g := range p.root.members {
+			used += g.members[who[0]].inUse()
+		}
+	}
+	return used
 }
 
 // Release returns the slot to its pool. It may be called more than once, and on a nil Slot.

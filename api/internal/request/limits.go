@@ -7,6 +7,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/ratelimit"
+	"github.com/hizo/hizo/fsm"
 )
 
 // Limits bound request sizes, request rates and the resources that clients may hold. Zero values
@@ -90,7 +91,7 @@ var defaultLimits = Limits{
 	Versions: 100,
 	Policy:   policy.MaxText,
 
-	Rotations: 64 << 20,
+	Rotations: fsm.MaxRotationBytes,
 
 	Streams:   128,
 	Handshake: 5 * time.Second,

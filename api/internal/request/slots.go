@@ -3,8 +3,7 @@ package request
 import (
 	"context"
 
-	"github.com/hizo/hizo/api/apierror"
-	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/transport/limit"
 )
 
@@ -19,7 +18,8 @@ type Admission interface {
 
 // Slots shares a limited resource, such as open watches, fairly among principals. When all of it is
 // in use, the oldest call of the principal that holds most is aborted in favor of a principal that
-// holds less. So a few principals cannot lock the others out.
+// holds less. So a few principals cannot lock the others out. A delegated vault counts as one
+// principal, and may hold its quota.
 type Slots struct {
 	*limit.Pool
 	full string
@@ -32,14 +32,14 @@ func NewSlots(all, each int, full string) Slots { return Slots{limit.NewPool(all
 // Acquire takes size units for the call of ctx, without waiting. Call it after authorization, and
 // release the slot when the work has ended. If there is no room, the error has the reason
 // OVERLOADED and the slot is nil.
-func (s Slots) Acquire(ctx context.Context, principal string, size int) (*limit.Slot, error) {
-	slot, ok := s.Take(limit.Principal(principal), size, func() {
+func (s Slots) Acquire(ctx context.Context, who gate.Account, size int) (*limit.Slot, error) {
+	slot, ok := s.TakeWithin(who.Quota(), who.Client(), size, func() {
 		if a, ok := ctx.Value(AdmissionKey{}).(Admission); ok {
 			a.Abort(s.full)
 		}
 	})
 	if !ok {
-		return nil, apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", s.full)
+		return nil, who.PoolError(s.Pool, size, s.full)
 	}
 	return slot, nil
 }

@@ -48,7 +48,7 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	if err != nil {
 		return err
 	}
-	slot, err := s.open.Acquire(stream.Context(), res.Caller.Name, 1)
+	slot, err := s.open.Acquire(stream.Context(), res.Account, 1)
 	if err != nil {
 		return err
 	}

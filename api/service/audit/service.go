@@ -98,7 +98,7 @@ func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServe
 	if err != nil {
 		return err
 	}
-	slot, err := s.open.Acquire(ctx, res.Caller.Name, 1)
+	slot, err := s.open.Acquire(ctx, res.Account, 1)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (s *Service) proveInclusion(
 	if !errors.Is(err, fsm.ErrPruned) {
 		return leaf, path, err
 	}
-	slot, err := s.open.Acquire(ctx, res.Caller.Name, 1)
+	slot, err := s.open.Acquire(ctx, res.Account, 1)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -74,7 +74,7 @@ func (s *Service) ListBackups(
 	if err != nil {
 		return nil, err
 	}
-	slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+	slot, err := s.probes.Acquire(ctx, res.Account, 1)
 	if err != nil {
 		return nil, err
 	}

@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// maxIssuing is how many leases of one role are issued at the same time. With more, the calls
-	// would use up their timeout for the database server while they wait for each other.
+	// maxIssuing is how many leases of one role are issued at the same time to one user, or to the
+	// workloads of one vault. With more, the calls would use up their timeout for the database
+	// server while they wait for each other.
 	maxIssuing = 32
 	// maxIssueWait is how long a call waits for its turn before the client has to retry.
 	maxIssueWait = 2 * time.Second

@@ -69,7 +69,7 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 			}
 			if !tested && !a.IsRetry() {
 				var err error
-				if warning, err = s.dryRun(ctx, role, a.Caller.Name); err != nil {
+				if warning, err = s.dryRun(ctx, role, a); err != nil {
 					return nil, err
 				}
 				tested = true
@@ -95,14 +95,14 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 // dryRun creates and drops a user of the role. It returns an error if the role's options or its
 // administrator's privileges are at fault. Any other failure, such as an unreachable server or an
 // incomplete secret, is returned as a warning, so that the role can be configured first.
-func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, caller string) (warning string, err error) {
-	slot, err := s.probes.Acquire(ctx, caller, 1)
+func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, a *gate.Attempt) (warning string, err error) {
+	slot, err := s.probes.Acquire(ctx, a.Account(), 1)
 	if err != nil {
 		return "", err
 	}
 	defer slot.Release()
 	admin, err := s.engine.ReleaseAdmin(ctx, s.node, role, fmt.Sprintf("for a dry run of %s/%s at %s by %s",
-		role.Vault, role.Name, request.Truncate(role.Server, fsm.MaxName), caller))
+		role.Vault, role.Name, request.Truncate(role.Server, fsm.MaxName), a.Caller.Name))
 	if err == nil {
 		defer admin.Wipe()
 		err = s.engine.DryRun(ctx, role, admin)

@@ -119,7 +119,9 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 			return nil, err
 		}
 	}
-	leave, err := s.issuing.enter(ctx, t.Name)
+	// The call is not authorized yet, so it must not take a turn from the jobs of another vault.
+	owner := s.gate.TokenOwner(ctx)
+	leave, err := s.issuing.enter(ctx, t.Name+" "+cmp.Or(fsm.VaultOfWorkload(owner), owner))
 	if err != nil {
 		return nil, err
 	}

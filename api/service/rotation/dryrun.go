@@ -32,7 +32,7 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 			case s.engine == nil:
 				return nil, errNoTargets()
 			}
-			slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+			slot, err := s.probes.Acquire(ctx, res.Account, 1)
 			if err != nil {
 				return nil, err
 			}

@@ -33,7 +33,7 @@ func (s *Service) Follow(
 	if err != nil {
 		return err
 	}
-	slot, err := s.follows.Acquire(ctx, res.Caller.Name, 1)
+	slot, err := s.follows.Acquire(ctx, res.Account, 1)
 	if err != nil {
 		return err
 	}

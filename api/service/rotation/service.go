@@ -177,29 +177,20 @@ type parsedRotation struct {
 // checkTotalSize rejects a rotation if adding or enlarging it would make the total size of all
 // rotations exceed Limits.Rotations. Concurrent calls can together exceed the limit.
 func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
-	size := rotationSize(r)
+	size := r.Size()
 	if old, ok := store.Rotation(r.Vault, r.Path); ok {
-		if size -= rotationSize(&old); size <= 0 {
+		if size -= old.Size(); size <= 0 {
 			return nil
 		}
 	}
 	for _, have := range store.Rotations() {
-		size += rotationSize(&have)
+		size += have.Size()
 	}
 	if size > s.limits.Rotations {
 		return apierror.Newf(hizov1.ReasonLimit,
 			"all rotations together may have %d bytes: delete one that is not needed any more", s.limits.Rotations)
 	}
 	return nil
-}
-
-// rotationSize estimates the bytes that a rotation takes in the leader's memory.
-func rotationSize(r *fsm.Rotation) int {
-	size := 1024 + 2*(len(r.Vault)+len(r.Path)) + len(r.Cron) + len(r.Zone) + len(r.Window)
-	for _, o := range r.Options {
-		size += 32 + len(o.Name) + len(o.Value)
-	}
-	return size
 }
 
 // parseRotation validates a request, and fills in the default options.

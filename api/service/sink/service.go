@@ -107,7 +107,7 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	slot, err := s.probes.Acquire(ctx, res.Caller.Name, 1)
+	slot, err := s.probes.Acquire(ctx, res.Account, 1)
 	if err != nil {
 		return nil, err
 	}

@@ -100,7 +100,7 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		if err != nil {
 			return err
 		}
-		slot, err := s.probes.Acquire(ctx, p.By, 1)
+		slot, err := s.probes.Acquire(ctx, gate.Account{Principal: p.By}, 1)
 		if err != nil {
 			return err
 		}

@@ -53,6 +53,8 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 	}
 	v, _ := res.Store.Vault(vault)
 	out.Vault = vaultToProto(res.Store, v)
+	addUsage(res.Store, out.Vault)
+	out.Warnings = append(out.Warnings, usageWarnings(out.Vault)...)
 	return out, nil
 }
 

@@ -72,6 +72,10 @@ func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest)
 		Subjects: []gate.Subject{gate.OnVault(policy.VaultList, "")},
 	}, func(res *gate.Result) (*hizov1.ListVaultsResponse, error) {
 		names, err := res.Vaults(policy.VaultList, "")
+		if err != nil {
+			return nil, err
+		}
+		withUsage, err := res.Vaults(policy.ShareList, "") // permitted to SecurityEngineers and Auditors only
 		list := res.Store.VaultsAfter(req.GetAfter())
 		if !names.Has("") {
 			var own []fsm.Vault
@@ -82,7 +86,13 @@ func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest)
 			list = request.SortedAfter(own, req.GetAfter(), func(v fsm.Vault) string { return v.Name })
 		}
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list,
-			func(v fsm.Vault) *hizov1.Vault { return vaultToProto(res.Store, v) })
+			func(v fsm.Vault) *hizov1.Vault {
+				out := vaultToProto(res.Store, v)
+				if withUsage.Has(v.Name) {
+					addUsage(res.Store, out)
+				}
+				return out
+			})
 		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, err
 	})
 }

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -108,7 +109,7 @@ func (s *Service) RegisterConsumer(
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			return &fsm.ConsumerPut{
 				ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses, Sent: s.gate.RequestTime(ctx),
-				Requester: a.Requester(),
+				Requester: a.Requester(), Vault: cmp.Or(a.JobVault(), uses[0].Vault),
 			}, nil
 		},
 	})

@@ -232,8 +232,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 			return nil, nil // an earlier attempt has counted it
 		}
 		memory.Release()
-		if memory, err = s.memory.Acquire(ctx, a.Caller.Name, watchSize(req)); err == nil {
-			slot, err = s.streams.Acquire(ctx, a.Caller.Name, 1)
+		if memory, err = s.memory.Acquire(ctx, a.Account(), watchSize(req)); err == nil {
+			slot, err = s.streams.Acquire(ctx, a.Account(), 1)
 		}
 		return nil, err
 	}

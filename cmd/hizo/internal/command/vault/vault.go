@@ -39,7 +39,7 @@ type listCmd struct{}
 
 func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
-	return s.ShowResult(l, err, Table(l.GetVaults()...))
+	return s.ShowResult(l, err, withUsage(Table(l.GetVaults()...), l.GetVaults()))
 }
 
 type rotateKeyCmd struct {
