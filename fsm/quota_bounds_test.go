@@ -1,0 +1,60 @@
+package fsm
+
+import (
+	"maps"
+	"strings"
+	"testing"
+)
+
+// AddUsage applies an entry that only changes a vault's usage, because filling a quota with real
+// objects would take too long.
+func (s *Store) AddUsage(index uint64, vault string, l Limit, n int64) {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	t := newTx(s, index, s.position.Term)
+	u := t.acceptedUsage(prefixUsage + vault)
+	u.Used[l] += n
+	t.put(prefixUsage+vault, &u)
+	t.accept()
+	t.commit()
+}
+
+// One team must not be able to fill the disk, so a new stored kind needs an entry in `charges`, or
+// a reason here.
+func TestEveryStoredKindIsBounded(t *testing.T) {
+	bounds := map[string]string{
+		"only nodes, key holders and cluster-wide roles create it": `cluster level voters clock recovered backup
+			member membership jointoken givenup deal checkpoint auditmarks signers user roles holder enrolment access
+			policy policies issuer issuers issuermark idprovider sso ssoaccount ssosubject vault delegation key keygen
+			keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
+		"it belongs to a user, who is in no vault": "link passkeys",
+		"one object in the cluster":                "claimbindings rotations events",
+		"one for each vault":                       "vaultgrants usage",
+		"a fixed number for each counted object": `generation origin authors rolevault sharedwith mayrun runner
+			idaudiences pipelinemark secret data exposure recipients leaseterms leasemark leasedue leasequeue leasedead
+			leaseof consumers using expiry`,
+		"MaxUpstreams per vault":                                       "upstream",
+		"MaxRotationRecords per rotation":                              "rotated",
+		"MaxVariableRevocations per pipeline, as revoking never fails": "sealrevocation",
+		"MaxEvents in the cluster":                                     "event",
+		"it expires, and the vault's request rate limits its creation": "request assertion consumercall",
+	}
+	unbounded := maps.Clone(stored)
+	mark := func(kind string) {
+		if _, ok := unbounded[kind]; !ok {
+			t.Errorf("%s is not stored, or has two bounds", kind)
+		}
+		delete(unbounded, kind)
+	}
+	for kind := range charges {
+		mark(kind)
+	}
+	for _, kinds := range bounds {
+		for kind := range strings.FieldsSeq(kinds) {
+			mark(kind)
+		}
+	}
+	for kind := range unbounded {
+		t.Errorf("%s: what keeps one vault from storing any number of these? See quota.go", kind)
+	}
+}
