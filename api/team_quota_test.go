@@ -108,14 +108,16 @@ func TestQuotaOfStoredObjects(t *testing.T) {
 	}
 	q.ok(nil, quotaConsume(ctx, q.job("b/other"), "first", "b"))
 
-	// Naming a pipeline of another vault must not charge that vault.
-	q.ok(q.bert.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "b", Name: "p"}))
-	q.ok(q.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "lena", Text: `permit(principal == Hizo::User::"lena", action == Hizo::Action::"inject", resource);`,
+	// A user's run counts against the pipeline's vault.
+	q.ok(q.lena.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "a", Name: "p"}))
+	q.ok(q.lena.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+		Vault: "a", Name: "p", Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://b/db#password"}},
 	}))
-	if quotaConsume(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "b/p"), q.lena, "x", "a") == nil {
-		t.Error("lena registered a consumer beyond her quota")
-	}
+	q.ok(q.lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "p", Users: []string{"lena"}}))
+	_, err = hizov1.NewWatchServiceClient(dial(t, q.Cluster, q.Leader().ID)).RegisterConsumer(
+		metadata.AppendToOutgoingContext(bearer(ctx, q.lena.Token), hizov1.MetaPipeline, "a/p"),
+		&hizov1.RegisterConsumerRequest{Id: "run", Uses: []*hizov1.ConsumerUse{{Vault: "b", Path: "db"}}})
+	q.wantExceeded(err, "200 consumers")
 
 	owner := q.User("olga")
 	q.Grant(policy.PipelineOwner, "olga", "a")

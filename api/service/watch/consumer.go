@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -109,7 +108,7 @@ func (s *Service) RegisterConsumer(
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			return &fsm.ConsumerPut{
 				ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses, Sent: s.gate.RequestTime(ctx),
-				Requester: a.Requester(), Vault: cmp.Or(a.JobVault(), uses[0].Vault),
+				Requester: a.Requester(), Vault: a.JobVault(),
 			}, nil
 		},
 	})
