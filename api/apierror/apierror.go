@@ -326,7 +326,8 @@ func FromResult(r fsm.Result) error {
 // QuotaReached returns the message for a vault whose quota, in percent, allows only the given
 // amount of a limit. The name of the limit may be empty.
 func QuotaReached(vault string, quota uint32, amount int64, limit string) string {
-	next := fmt.Sprintf("a cluster-wide SecurityEngineer can raise it with `hizo vault delegate %s --quota PERCENT`", vault)
+	next := fmt.Sprintf("a cluster-wide SecurityEngineer can raise it with `hizo vault delegate %s --quota PERCENT`",
+		vault)
 	if quota == 100 {
 		next = "no higher quota is possible, so use less or split the vault"
 	}

@@ -74,7 +74,8 @@ func (c Account) TakeBeyondQuota(pool *limit.Pool, size int, end func()) (*limit
 // `full` says what is exhausted. The error names the vault if its quota is the cause.
 func (c Account) PoolError(pool *limit.Pool, size int, full string) *apierror.Error {
 	if most := pool.Share(c.Quota()); c.vault != "" && pool.UsedBy(c.Client())+size > most {
-		return apierror.Newf(hizov1.ReasonOverloaded, "%s: %s", full, apierror.QuotaReached(c.vault, c.quota, int64(most), ""))
+		cause := apierror.QuotaReached(c.vault, c.quota, int64(most), "")
+		return apierror.Newf(hizov1.ReasonOverloaded, "%s: %s", full, cause)
 	}
 	return apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", full)
 }

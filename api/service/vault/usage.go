@@ -14,7 +14,9 @@ func addUsage(store *fsm.Store, v *hizov1.Vault) {
 	}
 	usage := store.Usage(v.GetName())
 	for l := range fsm.NumLimits {
-		v.Usage = append(v.Usage, &hizov1.QuotaUsage{Limit: l.String(), Used: usage.Used[l], Max: l.Max(v.GetQuotaPercent())})
+		v.Usage = append(v.Usage, &hizov1.QuotaUsage{
+			Limit: l.String(), Used: usage.Used[l], Max: l.Max(v.GetQuotaPercent()),
+		})
 	}
 }
 
@@ -22,7 +24,8 @@ func addUsage(store *fsm.Store, v *hizov1.Vault) {
 func usageWarnings(v *hizov1.Vault) (warnings []string) {
 	for _, u := range v.GetUsage() {
 		if u.GetUsed() > u.GetMax() {
-			warnings = append(warnings, fmt.Sprintf("vault %s has %d %s, and its quota allows %d: they stay, but no more can be added",
+			warnings = append(warnings, fmt.Sprintf(
+				"vault %s has %d %s, and its quota allows %d: they stay, but no more can be added",
 				v.GetName(), u.GetUsed(), u.GetLimit(), u.GetMax()))
 		}
 	}
