@@ -108,7 +108,7 @@ func (s *Service) RegisterConsumer(
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			return &fsm.ConsumerPut{
 				ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses, Sent: s.gate.RequestTime(ctx),
-				Requester: a.Requester(),
+				Requester: a.Requester(), Vault: a.JobVault(),
 			}, nil
 		},
 	})
