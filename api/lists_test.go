@@ -121,7 +121,7 @@ var shortLists = map[string]string{
 	"at most 8 versions of 512 fields":       "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
 	"the first 100 of each":                  "GetIdentityResponse.pipelines GetIdentityResponse.policies GetIdentityResponse.credentials GetIdentityResponse.consumers",
 	"at most 64 keys":                        "SecretMetadata.custom",
-	"seven actions for 16 resources":         "GetPermissionsResponse.items GetPermissionsResponse.Item.actions",
+	"seven actions for 32 resources":         "GetPermissionsResponse.items GetPermissionsResponse.Item.actions",
 	"one version of 512 fields":              "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
 	"abridged, see fillPolicies":             "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }

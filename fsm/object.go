@@ -99,6 +99,7 @@ var stored = map[string]storedKind{
 	"keyrotation": {object: &KeyRotation{}, grant: noGrant, readable: true},         // NAME
 	"operators":   {object: &KeyHolderSet{}, grant: grantOfEditors, readable: true}, // "next" or "current"
 	"secret":      {object: &Secret{}, grant: noGrant, readable: true},              // VAULT / PATH
+	"secretuses":  {object: &changeMark{}, grant: noGrant, readable: true},          // VAULT
 	"metadata":    {object: &Metadata{}, grant: noGrant, cold: true},                // VAULT / PATH
 	"version":     {object: &storedVersion{}, grant: noGrant, cold: true},           // VAULT / PATH NUL VERSION
 	"data":        {object: &EncryptedValue{}, grant: noGrant, cold: true},          // VAULT / PATH NUL VERSION

@@ -253,6 +253,7 @@ func (b *PipelinePut) apply(t *tx) outcome {
 	p.Created, p.Changed = have.Created, t.index
 	t.put(name, &p)
 	t.emit(Event{Kind: EventPipelineChanged, Vault: p.Vault, Path: p.Name})
+	t.touchMark(ObjSecretUses(p.Vault))
 	return done()
 }
 

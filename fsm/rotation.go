@@ -303,6 +303,7 @@ func (b *RotationSet) apply(t *tx) outcome {
 			have.Requested, have.Created
 	}
 	t.beginRecipients(r.Vault, r.Path)
+	t.touchMark(ObjSecretUses(r.Vault))
 	t.putRotation(&r)
 	t.touchMark(ObjRotations)
 	return done()

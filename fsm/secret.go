@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"iter"
 	"math"
 	"strings"
 	"time"
@@ -410,7 +411,7 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		t.del(metadata)
 		return done()
 	}
-	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.isLeaseAdminSecret(b.Vault, b.Path) {
+	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || usesAdmin(t.scan(prefixLeaseTerms), b.Vault, b.Path) {
 		return reject(CodeConflict)
 	}
 	for _, c := range t.consumersOf(b.Vault, b.Path) {
@@ -433,11 +434,15 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	return done()
 }
 
-// isLeaseAdminSecret reports whether any stored revision of a lease role uses the secret as its
+// IsLeaseAdminSecret reports whether any stored revision of a lease role uses the secret as its
 // database admin credentials.
-func (t *tx) isLeaseAdminSecret(vault, path string) bool {
-	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
-		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
+func (s *Store) IsLeaseAdminSecret(vault, path string) bool {
+	return usesAdmin(s.scan(prefixLeaseTerms, ""), vault, path)
+}
+
+func usesAdmin(terms iter.Seq2[string, object], vault, path string) bool {
+	for _, o := range terms {
+		if role := &o.(*leaseTerms).Role; role.AdminVault == vault && role.AdminPath == path {
 			return true
 		}
 	}

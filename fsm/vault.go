@@ -84,6 +84,10 @@ func ObjDelegation(vault string) string { return "delegation/" + vault }
 // that one team's changes cannot make another team's requests stale.
 func ObjVaultGrants(vault string) string { return "vaultgrants/" + vault }
 
+// ObjSecretUses returns the database key of a change mark. It changes whenever a rotation, a lease
+// role or a pipeline of the vault is stored, because that may give one of its secrets a new use.
+func ObjSecretUses(vault string) string { return "secretuses/" + vault }
+
 func (d *Delegation) changed() uint64 { return d.Changed }
 
 // MACDomain implements MACed.

@@ -137,13 +137,16 @@ func (g *Gate) Allows(a *Attempt, t Subject) bool {
 }
 
 // AllowsSomeSecret reports whether the policies allow an action on at least one secret path in a
-// vault. Like Allows, it is only a query and grants nothing.
+// vault. Another vault than a workload's own must also share a secret with it, though not
+// necessarily the same one. Like Allows, it is only a query and grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
 	if err != nil {
 		return false
 	}
 	q, err := a.policyRequest(&Subject{Action: action, Resource: policy.Vault(vault)})
+	q.Foreign = q.Foreign && !slices.ContainsFunc(a.Store.SharesReceived(a.Caller.Principal.Vault()),
+		func(n fsm.ShareName) bool { return n.Vault == vault && n.Kind == fsm.ShareSecret })
 	return err == nil && set.AllowsSomeSecret(q, vault)
 }
 

@@ -64,6 +64,17 @@ func (a *Attempt) rolesFor(who *Caller, t *Subject) ([]string, error) {
 	return roles, nil
 }
 
+// RolePaths returns the paths to which the caller's roles in a vault are limited.
+func (a *Attempt) RolePaths(vault string) (paths []string, _ error) {
+	bindings, err := a.bindingsIn(a.Caller, vault)
+	for i := range bindings {
+		if path := bindings[i].Path; path != "" {
+			paths = append(paths, path)
+		}
+	}
+	return paths, err
+}
+
 // vaultRoles holds the verified role bindings of one principal and its groups in one vault.
 type vaultRoles struct {
 	who      *Caller

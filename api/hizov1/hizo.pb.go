@@ -4168,7 +4168,10 @@ type RoleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The roles that the principal now has in the vault, or cluster-wide.
 	// One of: SecurityEngineer, Operator, Auditor, PipelineOwner, Writer.
-	Roles         []string `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
+	Roles []string `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
+	// After granting Writer, the pipelines that use secrets which the Writer can change, as VAULT/NAME.
+	// VAULT/* stands for another team that has a share.
+	Pipelines     []string `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4206,6 +4209,13 @@ func (*RoleResponse) Descriptor() ([]byte, []int) {
 func (x *RoleResponse) GetRoles() []string {
 	if x != nil {
 		return x.Roles
+	}
+	return nil
+}
+
+func (x *RoleResponse) GetPipelines() []string {
+	if x != nil {
+		return x.Pipelines
 	}
 	return nil
 }
@@ -5103,7 +5113,7 @@ func (x *ExplainRequest) GetPipeline() string {
 
 type GetPermissionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Resources     []string               `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"` // VAULT or VAULT/PATH; at most 16
+	Resources     []string               `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"` // VAULT, VAULT/PATH or VAULT/FOLDER/; at most 32
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9386,6 +9396,7 @@ type GetPermissionsResponse_Item struct {
 	//   - For a secret: "inject", "reveal", "versions", "put", "delete", "undelete" and "destroy".
 	//   - For a vault: "list", and "inject" if the caller's pipeline gives access to one of its
 	//     secrets.
+	//   - For a folder: "list".
 	//
 	// One of: inject, reveal, versions, put, delete, undelete, destroy, list.
 	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
@@ -9853,9 +9864,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
 	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\x12\x14\n" +
 	"\x05vault\x18\x05 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04path\x18\x06 \x01(\tR\x04path\"$\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\"B\n" +
 	"\fRoleResponse\x12\x14\n" +
-	"\x05roles\x18\x01 \x03(\tR\x05roles\"M\n" +
+	"\x05roles\x18\x01 \x03(\tR\x05roles\x12\x1c\n" +
+	"\tpipelines\x18\x02 \x03(\tR\tpipelines\"M\n" +
 	"\x10ListRolesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
 	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +

@@ -15,42 +15,38 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
+// logins maps an authentication method to the function that serves it. The `user` argument is the
+// rest of the path, which only userpass has.
+var logins = map[string]func(h *handler, ctx context.Context, user string, body wire.Body) (*hizov1.LoginResponse, error){
+	"userpass": (*handler).byPassword, "approle": (*handler).bySecretID, "jwt": (*handler).byJWT,
+	"cert": (*handler).byCertificate,
+}
+
 // login serves auth/MOUNT/login.
-func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) {
-	mount, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "auth/"), "/")
+func (h *handler) login(ctx context.Context, r wire.Request) (*wire.Response, error) {
+	method, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "auth/"), "/")
 	action, user, _ := strings.Cut(rest, "/")
-	var login func(context.Context, object) (*hizov1.LoginResponse, error)
+	if method != "userpass" && method != "approle" && slices.Contains(h.jwtMounts, method) {
+		method = "jwt"
+	}
 	switch {
 	case !strings.Contains("/"+rest+"/", "/login/"):
 		return nil, unsupported(r)
-	case action != "login": // the mount name contains a slash
-		return nil, noLogin()
-	case mount == "userpass":
-		login = func(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
-			return h.byPassword(ctx, user, body)
-		}
-	case mount == "approle" && user == "":
-		login = h.bySecretID
-	case slices.Contains(h.jwtMounts, mount) && user == "":
-		login = h.byJWT
-	case mount == "cert" && user == "":
-		login = func(ctx context.Context, _ object) (*hizov1.LoginResponse, error) {
-			return h.auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{})
-		}
-	default:
+	// If the action is not "login", the mount name contains a slash.
+	case action != "login", logins[method] == nil, user != "" && method != "userpass":
 		return nil, noLogin()
 	}
 	if r.Verb != http.MethodPost {
 		return nil, wire.WrongVerb()
 	}
-	body, err := r.body()
+	body, err := r.Body()
 	if err != nil {
 		return nil, err
 	}
-	out, err := login(ctx, body)
+	out, err := logins[method](h, ctx, user, body)
 	if err != nil {
-		if toVaultError(err).Status == http.StatusForbidden {
-			err = wire.Invalid("%s", messageOf(err))
+		if wire.ErrorOf(err).Status == http.StatusForbidden {
+			err = wire.Invalid("%s", wire.MessageOf(err))
 		}
 		return nil, err
 	}
@@ -62,46 +58,50 @@ func noLogin() error {
 		"no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
 }
 
-func (h *handler) byPassword(ctx context.Context, user string, body object) (*hizov1.LoginResponse, error) {
-	password, err := body.text("password")
+func (h *handler) byPassword(ctx context.Context, user string, body wire.Body) (*hizov1.LoginResponse, error) {
+	password, err := body.Text("password")
 	if err != nil {
 		return nil, err
 	}
 	return h.auth.Login(ctx, &hizov1.LoginRequest{User: user, Password: []byte(password)})
 }
 
-func (h *handler) bySecretID(ctx context.Context, body object) (_ *hizov1.LoginResponse, err error) {
+func (h *handler) byCertificate(ctx context.Context, _ string, _ wire.Body) (*hizov1.LoginResponse, error) {
+	return h.auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{})
+}
+
+func (h *handler) bySecretID(ctx context.Context, _ string, body wire.Body) (_ *hizov1.LoginResponse, err error) {
 	req := &hizov1.LoginWorkloadRequest{ClientKey: clientKey()}
-	if req.Workload, err = body.text("role_id"); err != nil {
+	if req.Workload, err = body.Text("role_id"); err != nil {
 		return nil, err
 	}
-	if req.SecretId, err = body.text("secret_id"); err != nil {
+	if req.SecretId, err = body.Text("secret_id"); err != nil {
 		return nil, err
 	}
-	out, err := mutate(ctx, h.auth.LoginWorkload, req)
-	switch reasonOf(err) {
+	out, err := wire.Mutate(ctx, h.auth.LoginWorkload, req)
+	switch wire.ReasonOf(err) {
 	case hizov1.ReasonUsed:
 		err = wire.Invalid("the secret id is used up: log in at auth/jwt, or make one for many logins with `hizo workload secret-id --uses`")
 	// Replace the original error message. It could quote role_id, and a client may have sent its
 	// secret ID in that field by mistake.
 	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid:
-		err = wire.Invalid("invalid role or secret ID: role_id is the name of an enabled workload, and `hizo workload secret-id` creates its secret_id")
+		err = wire.Invalid("invalid role or secret ID: role_id is the VAULT/NAME of an enabled workload, and `hizo workload secret-id` creates its secret_id")
 	}
 	return out, err
 }
 
-func (h *handler) byJWT(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
-	jwt, err := body.text("jwt")
+func (h *handler) byJWT(ctx context.Context, _ string, body wire.Body) (*hizov1.LoginResponse, error) {
+	jwt, err := body.Text("jwt")
 	if err != nil {
 		return nil, err
 	}
 	req := &hizov1.LoginTokenRequest{Token: strings.TrimSpace(jwt), ClientKey: clientKey()}
-	if role := body["role"]; !isNull(role) && unquote(role) != "" {
-		if req.Workload, err = body.text("role"); err != nil {
+	if role := body["role"]; !wire.IsNull(role) && wire.Unquote(role) != "" {
+		if req.Workload, err = body.Text("role"); err != nil {
 			return nil, err
 		}
 	}
-	return mutate(ctx, h.auth.LoginToken, req)
+	return wire.Mutate(ctx, h.auth.LoginToken, req)
 }
 
 func clientKey() []byte {
@@ -116,32 +116,35 @@ func authOf(token string, out *hizov1.LoginResponse) *wire.Response {
 	}.Auth(time.Now())
 }
 
+// tokenActions are the supported paths below auth/token/. Each also has a form that ends in "-self".
+var tokenActions = []string{"lookup", "renew", "revoke"}
+
 // token serves the paths below auth/token/.
-func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) {
+func (h *handler) token(ctx context.Context, r wire.Request) (*wire.Response, error) {
 	action, self := strings.CutSuffix(strings.TrimPrefix(r.Path, "auth/token/"), "-self")
 	switch {
 	case action == "create":
 		return nil, wire.Errorf(http.StatusMethodNotAllowed,
 			"unsupported operation: Hizo has no child tokens; in Terraform, set skip_child_token = true")
-	case action != "lookup" && action != "renew" && action != "revoke":
+	case !slices.Contains(tokenActions, action):
 		return nil, unsupported(r)
 	case action == "lookup" && r.Verb == http.MethodGet:
-		return h.lookup(ctx, wire.TokenOf(r.http))
+		return h.lookup(ctx, wire.TokenOf(r.HTTP))
 	case r.Verb != http.MethodPost:
 		return nil, wire.WrongVerb()
 	}
-	body, err := r.body()
+	body, err := r.Body()
 	if err != nil {
 		return nil, err
 	}
-	token := wire.TokenOf(r.http)
+	token := wire.TokenOf(r.HTTP)
 	// The request targets the token in its body, so authenticate with that token. This grants
 	// nothing new, because the caller already knows the token.
 	if !self {
 		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 			return nil, err
 		}
-		if token, err = body.text("token"); err != nil {
+		if token, err = body.Text("token"); err != nil {
 			return nil, err
 		}
 		ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+token)
@@ -152,7 +155,7 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 	case "renew":
 		return h.renew(ctx, token, body)
 	}
-	_, err = mutate(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
+	_, err = wire.Mutate(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
 	return nil, err
 }
 
@@ -170,20 +173,26 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, err
 	case gate.MethodCertificate:
 		path = "auth/cert/login"
 	}
+	roles := who.GetRoles()
+	for _, b := range who.GetVaultRoles() {
+		if role := b.GetRole() + ":" + strings.TrimSuffix(b.GetVault()+"/"+b.GetPath(), "/"); !slices.Contains(roles, role) {
+			roles = append(roles, role)
+		}
+	}
 	return wire.Token{
-		Text: token, Principal: who.GetPrincipal(), Roles: who.GetRoles(), Path: path,
+		Text: token, Principal: who.GetPrincipal(), Roles: roles, Path: path,
 		Issued: who.GetIssuedUnix(), Expires: who.GetExpiresUnix(), MaxExpires: who.GetMaxExpiresUnix(),
 	}.Lookup(time.Now()), nil
 }
 
 // renew renews a token, and responds with its actual remaining TTL. If that TTL is shorter than
 // requested, Vault clients know that they must log in again soon.
-func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Response, error) {
-	seconds, err := body.seconds("increment")
+func (h *handler) renew(ctx context.Context, token string, body wire.Body) (*wire.Response, error) {
+	seconds, err := body.Seconds("increment")
 	if err != nil {
 		return nil, err
 	}
-	out, err := mutate(ctx, h.auth.Renew, &hizov1.RenewRequest{
+	out, err := wire.Mutate(ctx, h.auth.Renew, &hizov1.RenewRequest{
 		TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second)),
 	})
 	if err != nil {

@@ -10,13 +10,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/kv"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 	"github.com/hizo/hizo/transport"
 )
 
 // status serves the status of this node. It ignores the client's token, so that an expired token
 // does not fail the request.
-func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) error {
+func (h *handler) status(ctx context.Context, w http.ResponseWriter, r wire.Request) error {
 	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""),
 		&hizov1.StatusRequest{})
 	if err != nil {
@@ -34,18 +35,15 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 	if addr := node.GetLeaderAddr(); addr != "" {
 		s.Leader = "https://" + addr
 	}
-	wire.WriteStatus(w, r.Request, s)
+	wire.WriteStatus(w, r, s)
 	return nil
 }
 
-// sys serves the endpoint that looks up which mount holds a path. It never returns 404, because
-// clients would conclude that the mount is KV version 1.
-func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
-	vault, _, ok := r.Mount()
-	if !ok || r.Verb != http.MethodGet {
-		return nil, unsupported(r)
-	}
-	err := h.findVault(ctx, vault, "look for the vault")
+// mountLookup looks up which mount holds a path. It never returns 404, because clients
+// would conclude that the mount is KV version 1.
+func (h *handler) mountLookup(ctx context.Context, r wire.Request) (*wire.Response, error) {
+	vault, _, _ := r.Mount()
+	err := h.kv.FindVault(ctx, vault, "look for the vault")
 	if status.Code(err) == codes.PermissionDenied {
 		if may, failed := h.mayUse(ctx, strings.TrimPrefix(r.Path, wire.MountsPath)); may || failed != nil {
 			err = failed
@@ -53,16 +51,16 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	}
 	switch status.Code(err) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
-		return nil, wire.Denied("vault not found, or you have no permission in it; " + jobHint)
+		return nil, wire.Denied("vault not found, or you have no permission in it; " + kv.JobHint)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return r.MountLookup(ctx, h.isSecret, h.isFolder)
+	return r.MountLookup(ctx, h.kv.IsSecret, h.kv.IsFolder)
 }
 
-// mounts lists the vaults.
-func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
+// mounts lists the vaults in which the caller has a role.
+func (h *handler) mounts(ctx context.Context, w http.ResponseWriter, _ wire.Request) error {
 	mounts := wire.Object{}
 	for after := ""; ; {
 		page, err := h.vaults.ListVaults(ctx, &hizov1.ListVaultsRequest{After: &after})

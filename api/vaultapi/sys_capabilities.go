@@ -43,8 +43,8 @@ func (h *handler) permissions(
 	return permissions, err
 }
 
-// resourcesOf returns the vault and the secret that a KV API path names. It returns nothing for any
-// other path.
+// resourcesOf returns the vault, or the folder and the secret, that a KV API path names. It returns
+// nothing for any other path.
 func resourcesOf(apiPath string) (kind string, resources []string) {
 	r := wire.Request{Verb: http.MethodGet, Path: strings.Trim(apiPath, "/")}
 	vault, kind, path, err := r.KV()
@@ -55,25 +55,27 @@ func resourcesOf(apiPath string) (kind string, resources []string) {
 	switch {
 	case err != nil:
 		return "", nil
-	case path == "" || strings.HasSuffix(apiPath, "/"):
+	case path == "":
 		return kind, []string{vault}
+	case strings.HasSuffix(apiPath, "/"):
+		return kind, []string{vault + "/" + path + "/"}
 	}
-	return kind, []string{vault, vault + "/" + path}
+	return kind, []string{vault + "/" + path + "/", vault + "/" + path}
 }
 
 // capabilities serves sys/capabilities-self.
-func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r request) error {
-	body, err := r.body()
+func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r wire.Request) error {
+	body, err := r.Body()
 	if err != nil {
 		return err
 	}
 	var paths, asked []string
 	given := body["paths"]
-	if isNull(given) {
+	if wire.IsNull(given) {
 		given = body["path"] // Go clients send "path" instead of "paths"
 	}
-	if !isNull(given) && given[0] == '"' {
-		paths = strings.Split(unquote(given), ",")
+	if !wire.IsNull(given) && given[0] == '"' {
+		paths = strings.Split(wire.Unquote(given), ",")
 	} else if json.Unmarshal(given, &paths) != nil || len(paths) == 0 {
 		return wire.Invalid(`missing paths: send a list such as {"paths":["ml/data/db"]}`)
 	}

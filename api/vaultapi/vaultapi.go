@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/kv"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
@@ -37,7 +38,7 @@ func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
-		auth: hizov1.NewAuthServiceClient(conn), secrets: hizov1.NewSecretServiceClient(conn),
+		auth: hizov1.NewAuthServiceClient(conn), kv: kv.Handler{Secrets: hizov1.NewSecretServiceClient(conn)},
 		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn),
 		policies: hizov1.NewPolicyServiceClient(conn),
 	}
@@ -47,33 +48,27 @@ type handler struct {
 	jwtMounts []string
 	redirect  func(at net.Addr) bool
 	auth      hizov1.AuthServiceClient
-	secrets   hizov1.SecretServiceClient
+	kv        kv.Handler
 	vaults    hizov1.VaultServiceClient
 	cluster   hizov1.ClusterServiceClient
 	policies  hizov1.PolicyServiceClient
 }
 
-// request is an HTTP request together with its parsed method and URL.
-type request struct {
-	wire.Request
-	http *http.Request
-}
-
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	parsed, err := wire.Parse(r)
 	if err == nil {
-		err = h.serve(r.Context(), w, request{parsed, r})
+		err = h.serve(r.Context(), w, parsed)
 	}
 	if err == nil {
 		return
 	}
-	vaultErr := toVaultError(err)
+	vaultErr := wire.ErrorOf(err)
 	if vaultErr.Status == http.StatusServiceUnavailable || vaultErr.Status == http.StatusConflict {
 		// Make the client reconnect, because only new connections are forwarded to the current
 		// leader.
 		w.Header().Set("Connection", "close")
 	}
-	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil &&
+	if leader := wire.InfoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil &&
 		h.redirect(localAddr(r.Context())) {
 		w.Header().Set("Location", "https://"+leader+r.URL.RequestURI())
 		vaultErr.Status = http.StatusTemporaryRedirect
@@ -84,20 +79,26 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // localAddr returns the local address at which a request arrived.
 func localAddr(ctx context.Context) net.Addr { return ctx.Value(http.LocalAddrContextKey).(net.Addr) }
 
-// serve writes the response, or returns an error.
-func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) error {
-	part := h.kv
-	switch {
+// sysRoutes maps a method and a path below sys/ to the function that serves them.
+var sysRoutes = map[string]func(*handler, context.Context, http.ResponseWriter, wire.Request) error{
+	"GET sys/mounts": (*handler).mounts, "POST sys/capabilities-self": (*handler).capabilities,
+}
+
+// serve writes the response, or returns an error. Add a new route to sysRoutes, tokenActions, logins
+// or package kv, from which the isolation test gets the list of routes.
+func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r wire.Request) error {
+	part := h.kv.Serve
+	switch serve := sysRoutes[r.Verb+" "+r.Path]; {
 	case r.IsStatus():
 		return h.status(ctx, w, r)
-	case r.Path == "sys/mounts" && r.Verb == http.MethodGet:
-		return h.mounts(ctx, w)
-	case r.Path == "sys/capabilities-self" && r.Verb == http.MethodPost:
-		return h.capabilities(ctx, w, r)
+	case serve != nil:
+		return serve(h, ctx, w, r)
+	case r.Verb == http.MethodGet && strings.HasPrefix(r.Path, wire.MountsPath):
+		part = h.mountLookup
 	case strings.HasPrefix(r.Path, "sys/wrapping/"):
 		return wire.Invalid("wrapping token is not valid or does not exist: Hizo does not wrap responses")
 	case strings.HasPrefix(r.Path, "sys/"):
-		part = h.sys
+		return unsupported(r)
 	case strings.HasPrefix(r.Path, "auth/token/"):
 		part = h.token
 	case strings.HasPrefix(r.Path, "auth/"):
@@ -111,7 +112,7 @@ func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) e
 }
 
 // unsupported returns the error for paths below sys/ and auth/ that Hizo does not implement.
-func unsupported(r request) error {
+func unsupported(r wire.Request) error {
 	if r.Verb == http.MethodGet || r.Verb == wire.MethodList {
 		return wire.NoRoute()
 	}

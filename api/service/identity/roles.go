@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -122,6 +123,11 @@ func (s *Service) changeRole(
 		out.Roles = append(out.Roles, b.Role)
 	}
 	out.Roles = slices.Compact(out.Roles)
+	if action == policy.RoleGrant && b.Role == policy.Writer {
+		// The role is granted, so do not fail. After an error, no other vault is visible.
+		visible, _ := res.Vaults(policy.PipelineList, "")
+		out.Pipelines = grant.PipelinesAffected(res.Store, &b, visible)
+	}
 	return out, nil
 }
 

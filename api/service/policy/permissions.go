@@ -17,7 +17,7 @@ import (
 
 // maxResources limits the resources in one GetPermissions call. A secret costs up to seven policy
 // evaluations, and a vault up to 130.
-const maxResources = 16
+const maxResources = 32
 
 // GetPermissions returns the caller's permissions on vaults and secrets, without revealing whether
 // they exist.
@@ -36,7 +36,7 @@ func (s *Service) GetPermissions(
 			}
 			out.Items = nil
 			for _, resource := range req.GetResources() {
-				subjects, err := subjectsOn(run, resource)
+				subjects, err := subjectsOn(a, run, resource)
 				if err != nil {
 					return nil, err
 				}
@@ -62,21 +62,34 @@ func (s *Service) GetPermissions(
 	return out, nil
 }
 
-// subjectsOn returns the permissions to check for a resource, which is VAULT or VAULT/PATH. For a
-// vault, these are policy.List on the vault, and policy.Inject on the first of its secrets that the
-// caller's pipeline references, if any.
-func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
+// subjectsOn returns the permissions to check for a resource, which is VAULT, VAULT/PATH or
+// VAULT/FOLDER/. For a vault, these are policy.List on the vault, and policy.Inject on the first of
+// its secrets that the caller's pipeline references and can be given, if any.
+func subjectsOn(a *gate.Attempt, run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
 	actions := []policy.Action{
 		policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy,
 	}
 	vault, path, isSecret := strings.Cut(resource, "/")
-	if !isSecret {
-		if _, err := name.Vault(vault); err != nil {
+	if !isSecret || strings.HasSuffix(path, "/") {
+		_, err := name.Vault(vault)
+		if err == nil && isSecret {
+			_, err = name.Path(strings.TrimSuffix(path, "/"))
+		}
+		if err != nil {
 			return nil, err
 		}
-		subjects = append(subjects, gate.Subject{Action: policy.List, Resource: policy.Vault(vault), Name: vault})
+		list, _, err := grant.OnSecretList(a, vault, path)
+		if subjects = append(subjects, list); isSecret || err != nil {
+			return subjects, err
+		}
 		grants := grant.SecretReferences(run)
-		first := slices.IndexFunc(grants, func(ref name.Reference) bool { return ref.Vault == vault })
+		first := slices.IndexFunc(grants, func(ref name.Reference) bool {
+			if ref.Vault != vault {
+				return false
+			}
+			shared, _ := a.IsShared(policy.Secret(vault, ref.Path), run.Pipeline.Vault)
+			return shared
+		})
 		if first < 0 {
 			return subjects, nil
 		}

@@ -91,7 +91,12 @@ func (s *Service) grantedFields(
 		Version: uint64(w.GetVersion()),
 	}
 	var refs []name.Reference
-	if !s.gate.Allows(a, subject(all)) {
+	// Without a share, the denial must not depend on the secret's current version.
+	shared, err := a.IsShared(t.Resource, run.Pipeline.Vault)
+	if err != nil {
+		return nil, err
+	}
+	if shared && !s.gate.Allows(a, subject(all)) {
 		head, _ := a.Store.Secret(all.Vault, all.Path)
 		for _, ref := range grant.SecretReferences(run) {
 			// A reference without a version means the current version, so it also matches a request
@@ -177,20 +182,27 @@ func (s *Service) grantedVersions(
 
 // grantedPaths lists the secrets in a vault that the caller's pipeline references.
 func (s *Service) grantedPaths(ctx context.Context, vault string) (*hizov1.InjectResponse, error) {
-	in := &injection{}
-	call := &gate.Call{Prepare: func(a *gate.Attempt) (err error) {
-		if in.Run, err = a.CallerRun(); err == nil {
-			a.Subjects = []gate.Subject{grant.OnOwnPipeline(a, in.Run, auditquery.DetailNoValues)}
+	var paths []string
+	call := &gate.Call{Prepare: func(a *gate.Attempt) error {
+		run, err := a.CallerRun()
+		if err != nil {
+			return err
 		}
-		return err
-	}}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.InjectResponse, error) {
-		var paths []string
-		for _, ref := range grant.SecretReferences(in.Run) {
-			if _, exists := res.Store.Secret(ref.Vault, ref.Path); exists && ref.Vault == vault {
+		a.Subjects, paths = []gate.Subject{grant.OnOwnPipeline(a, run, auditquery.DetailNoValues)}, nil
+		for _, ref := range grant.SecretReferences(run) {
+			if ref.Vault != vault {
+				continue
+			}
+			// A reference stays in the pipeline after its share is removed.
+			if shared, err := a.IsShared(policy.Secret(vault, ref.Path), run.Pipeline.Vault); err != nil {
+				return err
+			} else if _, exists := a.Store.Secret(vault, ref.Path); exists && shared {
 				paths = append(paths, ref.Path)
 			}
 		}
+		return nil
+	}}
+	return gate.Read(ctx, s.gate, call, func(*gate.Result) (*hizov1.InjectResponse, error) {
 		slices.Sort(paths)
 		return &hizov1.InjectResponse{Whole: &hizov1.InjectResponse_Whole{Paths: slices.Compact(paths)}}, nil
 	})

@@ -43,18 +43,17 @@ func (s *Service) PutMetadata(
 		}
 		put.Set = append(put.Set, fsm.MetadataPair{Key: key, Value: value})
 	}
-	_, err = s.gate.Do(ctx, &gate.Call{
+	_, err = s.change(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req, Reason: req.GetReason(), Detail: "metadata only",
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if _, err := a.FindVault(put.Vault); err != nil {
-				return nil, err
-			}
-			if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() &&
-				loadMetadata(a.Store, put.Vault, put.Path) == nil {
-				return nil, apierror.New(hizov1.ReasonNotFound)
-			}
-			return put, nil
-		},
+	}, func(a *gate.Attempt, _ guard) (fsm.Body, error) {
+		if _, err := a.FindVault(put.Vault); err != nil {
+			return nil, err
+		}
+		if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() &&
+			loadMetadata(a.Store, put.Vault, put.Path) == nil {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		return put, nil
 	})
 	if err != nil {
 		if apierror.From(err).Reason == hizov1.ReasonLimit {

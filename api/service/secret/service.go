@@ -64,8 +64,8 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 	if err := markJSON(value, req.GetJsonFields()); err != nil {
 		return nil, err
 	}
-	return s.storeVersion(ctx, t, req, req.Cas, req.GetRejectDroppedFields(),
-		func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+	return s.storeVersion(ctx, t, req, req.GetFields(), req.Cas, req.GetRejectDroppedFields(),
+		func(a *gate.Attempt, _ guard, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
 			if req.GetRejectDroppedFields() {
 				if err := checkDroppedFields(a, req); err != nil {
 					return fsm.EncryptedValue{}, err
@@ -84,11 +84,12 @@ type writeRequest interface {
 	GetRetryKey() string
 }
 
-// storeVersion stores the result of the `encrypt` callback as the secret's next version. If
-// `exclusive` is true, it first waits for earlier writes to finish. That is required if the
-// callback reads the secret.
-func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, exclusive bool,
-	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
+// storeVersion stores the result of the `encrypt` callback as the secret's next version. The
+// `fields` argument holds the fields that the request sets. If `exclusive` is true, storeVersion
+// first waits for earlier writes to finish. That is required if the callback reads the secret.
+func (s *Service) storeVersion(
+	ctx context.Context, t gate.Subject, req writeRequest, fields map[string][]byte, current *uint32, exclusive bool,
+	encrypt func(a *gate.Attempt, g guard, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {
 	cas := int64(-1)
 	if current != nil {
@@ -104,24 +105,27 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 	}
 	defer func() { leave(false) }()
 
-	res, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Mutation: req,
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
+	res, err := s.change(ctx, &gate.Call{Subjects: []gate.Subject{t}, Mutation: req},
+		func(a *gate.Attempt, g guard) (fsm.Body, error) {
 			leave(false) // release the reservation of an earlier attempt
 			vault, err := a.FindVault(req.GetVault())
 			if err != nil {
 				return nil, err
 			}
-			reserved, err = s.versions.reserve(ctx, t.Name, exclusive || a.Last, func() uint32 {
+			limited := g.limitsFields()
+			reserved, err = s.versions.reserve(ctx, t.Name, exclusive || limited || a.Last, func() uint32 {
 				if sec, ok := a.Store.Secret(req.GetVault(), req.GetPath()); ok {
 					return sec.Next
 				}
 				return 1
 			})
+			if err == nil && limited {
+				err = g.checkNoNewFields(fields)
+			}
 			if err != nil {
 				return nil, err
 			}
-			data, err := encrypt(a, vault, reserved.version)
+			data, err := encrypt(a, g, vault, reserved.version)
 			if err != nil {
 				return nil, err
 			}
@@ -129,12 +133,12 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 			put := &fsm.SecretPut{
 				Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas, Data: data,
 			}
-			if cas >= 0 && req.GetRetryKey() != "" {
+			// Recognizing a retry by its content would confirm a guess of the stored value.
+			if cas >= 0 && req.GetRetryKey() != "" && !g.active {
 				return (*fsm.SecretPutOnce)(put), nil
 			}
 			return put, nil
-		},
-	})
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -229,7 +233,7 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 	return out, nil
 }
 
-// List lists the secrets of a vault.
+// List lists the secrets of a vault. A Writer who is limited to paths gets only the secrets there.
 func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hizov1.ListSecretsResponse, error) {
 	vault := req.GetVault()
 	if _, err := name.Vault(vault); err != nil {
@@ -246,15 +250,17 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 	if len(req.GetPrefix()) > name.MaxPath || len(req.GetAfter()) > name.MaxPath {
 		return nil, apierror.Invalid("prefix", "a prefix has at most %d bytes", name.MaxPath)
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{
-			{Action: policy.List, Resource: policy.Folder(vault, req.GetPrefix()), Name: vault},
-		}, Reason: req.GetReason(),
-	}, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
+	var only []string
+	call := &gate.Call{Reason: req.GetReason(), Prepare: func(a *gate.Attempt) (err error) {
+		a.Subjects = make([]gate.Subject, 1)
+		a.Subjects[0], only, err = grant.OnSecretList(a, vault, req.GetPrefix())
+		return err
+	}}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
 		if _, ok := res.Store.Vault(vault); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		found := res.Store.Secrets(vault, req.GetPrefix(), req.GetAfter(), limit+1)
+		found := findSecrets(res.Store, req, only, limit+1)
 		list := request.SortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
 		items, next := request.FillPage(s.limits.NewPage(limit), list,
 			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item {
@@ -266,6 +272,21 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 			})
 		return &hizov1.ListSecretsResponse{Items: items, More: next != ""}, nil
 	})
+}
+
+// findSecrets returns at least the first `limit` secrets that a request asks for. If `only` is not
+// empty, it returns only secrets at or below those paths, unsorted and possibly with duplicates.
+func findSecrets(store *fsm.Store, req *hizov1.ListSecretsRequest, only []string, limit int) (found []fsm.Secret) {
+	if len(only) == 0 {
+		return store.Secrets(req.GetVault(), req.GetPrefix(), req.GetAfter(), limit)
+	}
+	for _, path := range only {
+		if sec, ok := store.Secret(req.GetVault(), path); ok {
+			found = append(found, sec)
+		}
+		found = append(found, store.Secrets(req.GetVault(), path+"/", req.GetAfter(), limit)...)
+	}
+	return found
 }
 
 // Versions describes the versions of a secret.
@@ -351,9 +372,8 @@ func (s *Service) changeVersions(
 		}
 	}
 	versions := req.GetVersions()
-	res, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Mutation: req,
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
+	res, err := s.change(ctx, &gate.Call{Subjects: []gate.Subject{t}, Mutation: req},
+		func(a *gate.Attempt, _ guard) (fsm.Body, error) {
 			if req.GetLenient() && len(req.GetVersions()) > 0 {
 				left := changeableVersions(a, req)
 				if len(left) == 0 {
@@ -362,8 +382,7 @@ func (s *Service) changeVersions(
 				versions = left
 			}
 			return body(fsm.SecretDelete{Vault: req.GetVault(), Path: req.GetPath(), Versions: versions}), nil
-		},
-	})
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -391,11 +410,10 @@ func (s *Service) Purge(ctx context.Context, req *hizov1.PurgeRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.gate.Do(ctx, &gate.Call{
+	_, err = s.change(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req, Detail: "the whole secret; version numbers begin at 1 again",
-		Body: func(*gate.Attempt) (fsm.Body, error) {
-			return &fsm.SecretPurge{Vault: req.GetVault(), Path: req.GetPath()}, nil
-		},
+	}, func(*gate.Attempt, guard) (fsm.Body, error) {
+		return &fsm.SecretPurge{Vault: req.GetVault(), Path: req.GetPath()}, nil
 	})
 	if err != nil {
 		if apierror.From(err).Reason == hizov1.ReasonConflict {

@@ -48,9 +48,12 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 	if from := req.GetFromVersion(); from != 0 {
 		t.Detail = fmt.Sprintf("from version %d; %s", from, t.Detail)
 	}
-	return s.storeVersion(ctx, t, req, req.Cas, true,
-		func(a *gate.Attempt, vault fsm.Vault, version uint32) (none fsm.EncryptedValue, err error) {
+	return s.storeVersion(ctx, t, req, req.GetSet(), req.Cas, true,
+		func(a *gate.Attempt, g guard, vault fsm.Vault, version uint32) (none fsm.EncryptedValue, err error) {
 			if req.GetFromVersion() != 0 {
+				if err := g.checkRollback(); err != nil {
+					return none, err
+				}
 				rotation := fsm.ObjRotation(vault.Name, req.GetPath())
 				if a.DependOn(rotation); a.Store.Index(rotation) != 0 {
 					return none,

@@ -15,6 +15,7 @@ type Request struct {
 	Verb  string // HTTP method; PUT is reported as POST, and GET with ?list=true as MethodList
 	Path  string // URL-decoded path below /v1/, without a trailing slash
 	Query url.Values
+	HTTP  *http.Request
 
 	maybeCLI bool // has the X-Vault-Request header, which the Vault and OpenBao CLIs always send
 }
@@ -67,7 +68,7 @@ func Parse(r *http.Request) (Request, error) {
 		}
 	}
 	maybeCLI := r.Header.Get("X-Vault-Request") != ""
-	return Request{Verb: verb, Path: path, Query: query, maybeCLI: maybeCLI}, checkHeaders(r.Header)
+	return Request{Verb: verb, Path: path, Query: query, HTTP: r, maybeCLI: maybeCLI}, checkHeaders(r.Header)
 }
 
 func checkHeaders(header http.Header) error {

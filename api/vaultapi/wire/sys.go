@@ -2,6 +2,7 @@ package wire
 
 import (
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -21,10 +22,11 @@ type Status struct {
 	SharesNeeded, SharesGiven    uint32
 }
 
-// IsStatus reports whether WriteStatus serves the request. These paths need no token.
-func (r Request) IsStatus() bool {
-	return r.Path == "sys/health" || r.Path == "sys/seal-status" || r.Path == "sys/leader" || r.Path == "sys/init"
-}
+// StatusPaths are the paths that WriteStatus serves. They need no token.
+var StatusPaths = []string{"sys/health", "sys/seal-status", "sys/leader", "sys/init"}
+
+// IsStatus reports whether the request is for one of StatusPaths.
+func (r Request) IsStatus() bool { return slices.Contains(StatusPaths, r.Path) }
 
 // WriteStatus serves sys/health, sys/seal-status, sys/leader and sys/init.
 func WriteStatus(w http.ResponseWriter, r Request, s Status) {

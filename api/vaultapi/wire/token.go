@@ -10,9 +10,9 @@ import (
 // Token describes a login. Times are Unix seconds.
 type Token struct {
 	Text            string
-	Principal       string // such as "user/alice" or "workload/train"
-	Roles           []string
-	Path            string // API path of the login, such as auth/approle/login
+	Principal       string   // such as "user/alice" or "workload/ml/train"
+	Roles           []string // such as "Auditor", or "Writer:ml/keys" for a role in a vault
+	Path            string   // API path of the login, such as auth/approle/login
 	Issued, Expires int64
 	MaxExpires      int64 // latest expiry that renewals can reach; 0 means no limit
 }

@@ -231,7 +231,7 @@ func (a *Agent) retryAfter(err error) {
 // listen starts the configured servers and adds their addresses to the command's environment.
 func (a *Agent) listen() (err error) {
 	if a.cfg.VaultAPI != nil {
-		server, err := a.cfg.VaultAPI.listen(a.cluster.Secrets(), a.cfg.Execution, a.log)
+		server, err := a.cfg.VaultAPI.listen(a.cluster, a.cfg.Execution, a.log)
 		if err != nil {
 			return err
 		}

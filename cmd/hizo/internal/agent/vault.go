@@ -11,13 +11,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 	"github.com/hizo/hizo/cmd/hizo/internal/agentvault"
 )
 
-// VaultConfig configures where the agent serves the read endpoints of Vault's HTTP API, and to
-// whom.
+// VaultConfig configures where the agent serves Vault's HTTP API, and to whom.
 type VaultConfig struct {
 	Socket  string   `yaml:"socket"`  // path of a Unix socket
 	Listen  string   `yaml:"listen"`  // a loopback address with its port
@@ -30,6 +29,9 @@ type VaultConfig struct {
 	// DeniedAsMissing returns 404 instead of 403 for denied reads, for clients that probe several
 	// paths.
 	DeniedAsMissing bool `yaml:"denied_as_missing"`
+	// ForwardWrites sends writes and deletions to the cluster as the agent's identity, which needs
+	// the role Writer.
+	ForwardWrites bool `yaml:"forward_writes"`
 
 	allowed localUsers
 }
@@ -53,12 +55,10 @@ func (c *VaultConfig) check() (err error) {
 }
 
 // listen starts serving. Closing the server closes its listeners.
-func (c *VaultConfig) listen(
-	secrets hizov1.SecretServiceClient, execution string, log *slog.Logger,
-) (*http.Server, error) {
+func (c *VaultConfig) listen(cluster *client.Client, execution string, log *slog.Logger) (*http.Server, error) {
 	server := newServer(&agentvault.Handler{
-		Secrets: secrets, Execution: execution, Log: log, Admit: c.admit,
-		Refresh: c.Refresh.or(time.Minute), DeniedAsMissing: c.DeniedAsMissing,
+		Cluster: cluster, Execution: execution, Log: log, Admit: c.admit,
+		Refresh: c.Refresh.or(time.Minute), DeniedAsMissing: c.DeniedAsMissing, ForwardWrites: c.ForwardWrites,
 	}, log)
 	server.ReadTimeout = headerTimeout
 	start := func(l net.Listener, err error) error {

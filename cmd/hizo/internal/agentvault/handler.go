@@ -1,7 +1,8 @@
-// Package agentvault serves the read endpoints of HashiCorp Vault's HTTP API for `hizo agent`.
+// Package agentvault serves HashiCorp Vault's HTTP API for `hizo agent`.
 package agentvault
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -16,22 +17,22 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
 // Handler caches nothing and fetches every secret from the cluster, so each read is audited and a
-// revocation takes effect on the next read. It discards all request bodies, so a client's login
-// credentials are never forwarded.
+// revocation or a write takes effect on the next read. It acts only as the agent's identity, and never
+// forwards a client's token or login credentials.
 type Handler struct {
-	Secrets   hizov1.SecretServiceClient
+	Cluster   *client.Client
 	Execution string // name of the run in the audit log
 	Log       *slog.Logger
 	// Admit returns a *wire.Error if the request's sender is not allowed to use the API.
 	Admit           func(*http.Request) error
 	Refresh         time.Duration // interval at which clients are told to reread a secret
 	DeniedAsMissing bool          // respond to a denied read with 404 instead of 403
+	ForwardWrites   bool          // send changes of secrets to the cluster, instead of denying them
 
 	mu          sync.Mutex
 	logged      map[string]bool // reasons that have been logged since loggedSince
@@ -43,7 +44,16 @@ type Handler struct {
 const localToken = "hizo-agent"
 
 func (v *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	err := cmp.Or(v.Admit(r), dropBody(r))
+	var body bytes.Buffer
+	defer func() { clear(body.Bytes()) }()
+	err := v.Admit(r)
+	if err == nil && v.ForwardWrites {
+		err = readBody(r, &body, maxWrite)
+	} else {
+		err = cmp.Or(err, readBody(r, io.Discard, maxBody))
+	}
+	r = r.WithContext(r.Context()) // a copy, because the server needs the original body
+	r.Body = io.NopCloser(bytes.NewReader(body.Bytes()))
 	if err != nil {
 		w.Header().Set("Connection", "close")
 	} else if err = v.serve(w, r); err == nil {
@@ -100,17 +110,18 @@ func (v *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 
 const (
 	maxBody    = 64 << 10 // maximum size of a request body, in bytes
+	maxWrite   = 2 << 20  // used instead of maxBody with ForwardWrites
 	maxDropped = 32 << 20 // maximum number of body bytes that are read and discarded
 )
 
-// dropBody reads and discards the request body, because many clients do not read the response until
-// they have sent the whole body. The server's read timeout limits the wait.
-func dropBody(r *http.Request) error {
-	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
+// readBody copies a request body of at most `limit` bytes. It also reads a longer body, because many
+// clients do not read the response until they have sent it. The server's read timeout limits the wait.
+func readBody(r *http.Request, to io.Writer, limit int64) error {
+	n, err := io.CopyN(to, r.Body, limit+1)
 	switch {
-	case n > maxBody:
-		return wire.Errorf(http.StatusRequestEntityTooLarge,
-			"the request has more than %d bytes, and hizo agent only reads: send changes to the cluster", maxBody)
+	case n > limit:
+		_, _ = io.CopyN(io.Discard, r.Body, maxDropped)
+		return wire.Errorf(http.StatusRequestEntityTooLarge, "the request has more than %d bytes", limit)
 	case err != io.EOF:
 		return wire.Invalid("the body is incomplete, or its chunks are malformed: send the request again")
 	}
@@ -142,7 +153,7 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 	case post && req.Path == "auth/token/revoke-self":
 		return nil, nil
 	case req.Verb != http.MethodGet && req.Verb != wire.MethodList:
-		return nil, wire.Denied("hizo agent only reads: send changes to the cluster")
+		return v.write(r.Context(), req)
 	case asksMount:
 		if _, err := name.Vault(vault); err != nil {
 			return nil, wire.Denied(err.Error())
@@ -154,8 +165,8 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 	return v.kv(r.Context(), req)
 }
 
-// vaultError maps a cluster error to an HTTP status. All requests are reads, so clients can safely
-// retry.
+// vaultError maps a cluster error to an HTTP status. The error must come from a read, so that
+// clients can safely retry.
 func vaultError(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {

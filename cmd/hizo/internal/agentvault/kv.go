@@ -60,6 +60,12 @@ func (v *Handler) routeKV(
 		return v.read(ctx, req, kind, secret)
 	case "GET metadata":
 		known, err := v.describe(ctx, secret.Vault, secret.Path)
+		if v.ForwardWrites && client.IsReason(err, hizov1.ReasonPermissionDenied) {
+			// A Writer can list the versions of secrets that it cannot inject.
+			known = &hizov1.InjectResponse_Whole{}
+			known.Versions, err = v.Cluster.Secrets().Versions(ctx,
+				&hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path, WithMetadata: true})
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -77,7 +83,7 @@ func (v *Handler) read(
 	if err != nil {
 		return nil, err
 	}
-	got, err := inject.FetchWhole(ctx, v.Secrets, inject.WholeRequest{
+	got, err := inject.FetchWhole(ctx, v.Cluster.Secrets(), inject.WholeRequest{
 		Execution: v.Execution, Secret: secret, Version: number,
 	})
 	isGone := client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed)
@@ -99,7 +105,7 @@ func (v *Handler) read(
 }
 
 func (v *Handler) describe(ctx context.Context, vault, path string) (*hizov1.InjectResponse_Whole, error) {
-	got, err := v.Secrets.Inject(ctx, &hizov1.InjectRequest{
+	got, err := v.Cluster.Secrets().Inject(ctx, &hizov1.InjectRequest{
 		Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true},
 	})
 	return got.GetWhole(), err
@@ -107,15 +113,19 @@ func (v *Handler) describe(ctx context.Context, vault, path string) (*hizov1.Inj
 
 // list returns the contents of a folder in a vault. If the agent's pipeline has secrets in the
 // vault, only those secrets are returned. Otherwise the result comes from the List RPC, which
-// requires the "list" permission.
+// requires the "list" permission. With ForwardWrites, the result has both, so that it includes the
+// secrets that a client has written.
 func (v *Handler) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return nil, err
 	}
 	paths := granted.GetPaths()
-	for after, more := "", len(paths) == 0; more; {
-		page, err := v.Secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: folder, After: after})
+	for after, more := "", len(paths) == 0 || v.ForwardWrites; more; {
+		page, err := v.Cluster.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: folder, After: after})
+		if len(granted.GetPaths()) > 0 && client.IsReason(err, hizov1.ReasonPermissionDenied) {
+			break
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -147,7 +157,7 @@ func (v *Handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 // nextInjectable returns the first secret after the position VAULT/PATH that the agent can inject,
 // or nil.
 func (v *Handler) nextInjectable(ctx context.Context, after string) (*hizov1.ListInjectableResponse_Secret, error) {
-	page, err := v.Secrets.ListInjectable(ctx, &hizov1.ListInjectableRequest{After: after, Limit: 1})
+	page, err := v.Cluster.Secrets().ListInjectable(ctx, &hizov1.ListInjectableRequest{After: after, Limit: 1})
 	if len(page.GetSecrets()) == 0 {
 		return nil, err
 	}

@@ -150,6 +150,9 @@ func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 	}
 	if cfg.VaultAPI != nil {
 		t.Add("(vault_api)", "any secret that this identity is allowed to inject")
+		if cfg.VaultAPI.ForwardWrites {
+			t.Add("(vault_api)", "any change that this identity is allowed to make")
+		}
 	}
 	list := []map[string]string{}
 	for _, row := range t.Rows {

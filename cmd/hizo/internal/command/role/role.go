@@ -41,6 +41,10 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // showRoles prints the roles that a user has after a change, or returns err if the change failed.
 func showRoles(s *cli.Session, user string, r *hizov1.RoleResponse, err error) error {
+	if affected := r.GetPipelines(); len(affected) > 0 {
+		s.Note("warning: by changing an address, this Writer can make these pipelines send their other values there: %s",
+			strings.Join(affected, ", "))
+	}
 	return s.ShowResult(r, err, cli.Pair("roles of "+user, cli.OrDash(strings.Join(r.GetRoles(), ", "))))
 }
 

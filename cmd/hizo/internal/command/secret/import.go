@@ -45,7 +45,19 @@ type importPlan struct {
 	s      *cli.Session
 	cl     *client.Client
 	steps  []importStep
-	vaults map[string]bool // vaults that exist or will be created
+	vaults map[string]bool        // vaults that exist or will be created
+	caller *hizov1.WhoAmIResponse // set by isEngineer
+}
+
+// isEngineer reports whether the caller is a SecurityEngineer in a vault. Other callers, such as
+// Writers, can store values, but can neither compare them nor grant them to a pipeline.
+func (p *importPlan) isEngineer(vault string) (_ bool, err error) {
+	const role = "SecurityEngineer"
+	if p.caller == nil {
+		p.caller, err = p.cl.Auth().WhoAmI(p.s.Ctx, &hizov1.WhoAmIRequest{})
+	}
+	return slices.Contains(p.caller.GetRoles(), role) || slices.ContainsFunc(p.caller.GetVaultRoles(),
+		func(b *hizov1.RoleBinding) bool { return b.GetRole() == role && b.GetVault() == vault }), err
 }
 
 func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -86,6 +98,12 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			continue
 		}
 		named := c.Pipeline.Name != ""
+		if engineer, err := plan.isEngineer(secret.Vault); err != nil {
+			return err
+		} else if !engineer && !named {
+			s.Note("no pipeline is changed: a SecurityEngineer grants values with `hizo pipeline env set`")
+			continue
+		}
 		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
 			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline",
 				secret)

@@ -103,9 +103,13 @@ func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, 
 	}
 	next := uint32(1)
 	if items := versions.GetItems(); len(items) > 0 {
-		ours, err := p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{
-			Vault: secret.Vault, Path: secret.Path, Reason: "compare with Vault for an import",
-		})
+		var ours *hizov1.RevealResponse
+		engineer, err := p.isEngineer(secret.Vault)
+		if engineer {
+			ours, err = p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{
+				Vault: secret.Vault, Path: secret.Path, Reason: "compare with Vault for an import",
+			})
+		}
 		if !slices.Contains([]codes.Code{codes.OK, codes.NotFound, codes.PermissionDenied}, status.Code(err)) {
 			return 0, err
 		}
@@ -113,7 +117,7 @@ func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, 
 		last := items[len(items)-1]
 		next = last.GetVersion() + 1
 		switch {
-		case err == nil && theirs.Equal(secretfile.Secret{Fields: ours.GetFields(), JSON: ours.GetJsonFields()}):
+		case ours != nil && theirs.Equal(secretfile.Secret{Fields: ours.GetFields(), JSON: ours.GetJsonFields()}):
 			p.addNote("same", secret.String(), "")
 			return versions.GetCurrent(), nil
 		case replace:

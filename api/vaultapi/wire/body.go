@@ -1,4 +1,4 @@
-package vaultapi
+package wire
 
 import (
 	"bytes"
@@ -9,64 +9,63 @@ import (
 	"time"
 	"unicode/utf16"
 	"unicode/utf8"
-
-	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// maxDepth is the maximum nesting depth of a JSON request body.
-const maxDepth = 64
+// MaxDepth is the maximum nesting depth of a JSON request body.
+const MaxDepth = 64
 
-// object is a JSON object. Bodies are not decoded into structs, because encoding/json matches
+// Body is a JSON object in a request. Bodies are not decoded into structs, because encoding/json matches
 // struct fields case-insensitively.
 //
 // Errors from encoding/json are never returned to the client, because they quote the input, which
 // may be secret.
-type object map[string]json.RawMessage
+type Body map[string]json.RawMessage
 
-// body parses the body as JSON, regardless of its content type. An empty body and null count as an
+// Body parses the body as JSON, regardless of its content type. An empty body and null count as an
 // empty object.
-func (r request) body() (object, error) {
-	text, err := io.ReadAll(r.http.Body)
+func (r Request) Body() (Body, error) {
+	text, err := io.ReadAll(r.HTTP.Body)
 	defer clear(text)
 	if err != nil {
 		return nil, err // the server enforces its limits on request bodies by failing the read
 	}
-	return parseObject(text)
+	return ParseBody(text)
 }
 
-func parseObject(text []byte) (o object, _ error) {
+// ParseBody is like Request.Body, for a body that has been read.
+func ParseBody(text []byte) (o Body, _ error) {
 	if len(bytes.TrimSpace(text)) == 0 {
 		return nil, nil
 	}
 	if !utf8.Valid(text) || json.Unmarshal(text, &o) != nil {
-		return nil, wire.Invalid("failed to parse JSON input: the body must be one JSON object in UTF-8")
+		return nil, Invalid("failed to parse JSON input: the body must be one JSON object in UTF-8")
 	}
 	return o, checkLossless(text)
 }
 
 // checkLossless rejects valid JSON that encoding/json would silently alter: lone surrogates and
-// duplicate names (RFC 7493, sections 2.1 and 2.3). It also enforces maxDepth.
+// duplicate names (RFC 7493, sections 2.1 and 2.3). It also enforces MaxDepth.
 func checkLossless(text []byte) error {
 	var open []map[string]bool // member names seen so far, for each open object or array
 	var last []byte            // the most recent JSON string, including its quotes
 	for i := 0; i < len(text); i++ {
 		switch text[i] {
 		case '{', '[':
-			if open = append(open, nil); len(open) > maxDepth {
-				return wire.Invalid("the body is nested more than %d levels deep", maxDepth)
+			if open = append(open, nil); len(open) > MaxDepth {
+				return Invalid("the body is nested more than %d levels deep", MaxDepth)
 			}
 		case '}', ']':
 			open = open[:len(open)-1]
 		case '"':
 			if last = leadingString(text[i:]); last == nil {
-				return wire.Invalid(
+				return Invalid(
 					"a string has half of a surrogate pair, which is not text: store such a value as base64")
 			}
 			i += len(last) - 1
 		case ':':
-			name, top := unquote(last), len(open)-1
+			name, top := Unquote(last), len(open)-1
 			if open[top][name] {
-				return wire.Invalid("an object has a duplicate name, before byte %d of the body", i)
+				return Invalid("an object has a duplicate name, before byte %d of the body", i)
 			}
 			if open[top] == nil {
 				open[top] = map[string]bool{}
@@ -102,38 +101,38 @@ func leadingString(text []byte) []byte {
 	return text[:i+1]
 }
 
-// unquote decodes a JSON string. It returns any other JSON value unchanged.
-func unquote(value []byte) (text string) {
-	if isNull(value) || json.Unmarshal(value, &text) != nil {
+// Unquote decodes a JSON string. It returns any other JSON value unchanged.
+func Unquote(value []byte) (text string) {
+	if IsNull(value) || json.Unmarshal(value, &text) != nil {
 		return string(value)
 	}
 	return text
 }
 
-// isNull reports whether a value is missing or null.
-func isNull(value []byte) bool { return len(value) == 0 || string(value) == "null" }
+// IsNull reports whether a value is missing or null.
+func IsNull(value []byte) bool { return len(value) == 0 || string(value) == "null" }
 
-// object returns the JSON object under key, or nil if there is none.
-func (o object) object(key string) (member object, _ error) {
-	if !isNull(o[key]) && json.Unmarshal(o[key], &member) != nil {
-		return nil, wire.Invalid("%s must be a JSON object", key)
+// Object returns the JSON object under key, or nil if there is none.
+func (o Body) Object(key string) (member Body, _ error) {
+	if !IsNull(o[key]) && json.Unmarshal(o[key], &member) != nil {
+		return nil, Invalid("%s must be a JSON object", key)
 	}
 	return member, nil
 }
 
-// text returns the value under key, which must be a non-empty string.
-func (o object) text(key string) (text string, _ error) {
+// Text returns the value under key, which must be a non-empty string.
+func (o Body) Text(key string) (text string, _ error) {
 	if json.Unmarshal(o[key], &text) != nil || text == "" {
-		return "", wire.Invalid("missing %s: send it as a string", key)
+		return "", Invalid("missing %s: send it as a string", key)
 	}
 	return text, nil
 }
 
-// seconds parses the duration under key, such as 3600, "3600", "1h" or "2d", into seconds. It
+// Seconds parses the duration under key, such as 3600, "3600", "1h" or "2d", into seconds. It
 // returns 0 if the key is missing.
-func (o object) seconds(key string) (int64, error) {
-	text := unquote(o[key])
-	if isNull(o[key]) || text == "" {
+func (o Body) Seconds(key string) (int64, error) {
+	text := Unquote(o[key])
+	if IsNull(o[key]) || text == "" {
 		return 0, nil
 	}
 	digits, days := strings.CutSuffix(text, "d")
@@ -145,17 +144,17 @@ func (o object) seconds(key string) (int64, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 {
-		return 0, wire.Invalid(`%s must be a number of seconds, or a duration such as "1h"`, key)
+		return 0, Invalid(`%s must be a number of seconds, or a duration such as "1h"`, key)
 	}
 	return int64(d / time.Second), nil
 }
 
-// number parses a non-negative integer, which may be in quotes. The `what` argument names the value
+// Number parses a non-negative integer, which may be in quotes. The `what` argument names the value
 // in the error message.
-func number(what string, value []byte) (uint32, error) {
-	n, err := strconv.ParseUint(unquote(value), 10, 32)
+func Number(what string, value []byte) (uint32, error) {
+	n, err := strconv.ParseUint(Unquote(value), 10, 32)
 	if err != nil {
-		return 0, wire.Invalid("%s must be a whole number, 0 or more", what)
+		return 0, Invalid("%s must be a whole number, 0 or more", what)
 	}
 	return uint32(n), nil
 }

@@ -1,9 +1,11 @@
-package vaultapi
+package kv
 
 import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
 func TestMerge(t *testing.T) {
@@ -52,7 +54,7 @@ func TestMergeCostDoesNotGrowWithDepth(t *testing.T) {
 		}
 		return after.TotalAlloc - before.TotalAlloc
 	}
-	if flat, deep := allocated(1), allocated(maxDepth); deep > 2*flat {
-		t.Errorf("allocated %d bytes at depth %d, and %d bytes at depth 1", deep, maxDepth, flat)
+	if flat, deep := allocated(1), allocated(wire.MaxDepth); deep > 2*flat {
+		t.Errorf("allocated %d bytes at depth %d, and %d bytes at depth 1", deep, wire.MaxDepth, flat)
 	}
 }

@@ -1,10 +1,12 @@
-package vaultapi
+package kv
 
 import (
 	"bytes"
 	"encoding/json"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
 // FuzzBody checks that the strings of an accepted body are stored in fields unchanged, and that
@@ -17,7 +19,7 @@ func FuzzBody(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
-		body, err := parseObject(text)
+		body, err := wire.ParseBody(text)
 		if err != nil || bytes.Contains(bytes.ToLower(text), []byte("fffd")) || bytes.Contains(text, []byte("\uFFFD")) {
 			return
 		}

@@ -1,4 +1,4 @@
-package vaultapi
+package kv
 
 import (
 	"context"
@@ -9,80 +9,79 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/wire"
-	"github.com/hizo/hizo/fsm"
 )
 
-func (h *handler) readConfig(ctx context.Context, vault string) (*wire.Response, error) {
-	if err := h.findVault(ctx, vault, "read the configuration"); err != nil {
+func (h Handler) readConfig(ctx context.Context, r target) (*wire.Response, error) {
+	if err := h.FindVault(ctx, r.vault, "read the configuration"); err != nil {
 		return nil, err
 	}
-	found, err := h.isSecret(ctx, vault, "config")
+	found, err := h.IsSecret(ctx, r.vault, "config")
 	if found {
-		return nil, wire.AmbiguousConfig(vault)
+		return nil, wire.AmbiguousConfig(r.vault)
 	}
 	return &wire.Response{Data: wire.Config()}, err
 }
 
 // configure handles a request to configure a KV mount. It accepts only the settings in effect.
-func (h *handler) configure(ctx context.Context, r request, vault string) error {
-	body, err := r.body()
+func (h Handler) configure(ctx context.Context, r target) (*wire.Response, error) {
+	body, err := r.Body()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := checkSettings(body); err != nil {
-		return err
+		return nil, err
 	}
-	return h.findVault(ctx, vault, "config: the settings stay as they are")
+	return nil, h.FindVault(ctx, r.vault, "config: the settings stay as they are")
 }
 
 // putMetadata updates a secret's custom_metadata. A POST that contains custom_metadata replaces the
 // stored entries. A PATCH merges its entries into them.
-func (h *handler) putMetadata(ctx context.Context, r request, vault, path string) error {
-	body, err := r.body()
+func (h Handler) putMetadata(ctx context.Context, r target) (*wire.Response, error) {
+	body, err := r.Body()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	custom, err := body.object("custom_metadata")
+	custom, err := body.Object("custom_metadata")
 	if err != nil {
-		return err
+		return nil, err
 	}
 	patch := r.Verb == http.MethodPatch
 	req := &hizov1.PutMetadataRequest{
-		Vault: vault, Path: path, Custom: map[string]string{}, Replace: custom != nil, MustExist: patch,
+		Vault: r.vault, Path: r.path, Custom: map[string]string{}, Replace: custom != nil, MustExist: patch,
 	}
 	if patch {
-		if err := r.checkMergePatch(); err != nil {
-			return err
+		if err := checkMergePatch(r.Request); err != nil {
+			return nil, err
 		}
 		req.Replace = string(body["custom_metadata"]) == "null"
 	}
 	delete(body, "custom_metadata")
 	if err := checkSettings(body); err != nil {
-		return err
+		return nil, err
 	}
 	for _, key := range slices.Sorted(maps.Keys(custom)) {
 		switch value := custom[key]; {
-		case patch && isNull(value):
+		case patch && wire.IsNull(value):
 			req.Unset = append(req.Unset, key)
 		case value[0] == '"':
-			req.Custom[key] = unquote(value)
+			req.Custom[key] = wire.Unquote(value)
 		default:
-			return wire.Invalid("the values of custom_metadata must be strings")
+			return nil, wire.Invalid("the values of custom_metadata must be strings")
 		}
 	}
-	_, err = mutate(ctx, h.secrets.PutMetadata, req)
-	return bare404(err)
+	_, err = wire.Mutate(ctx, h.Secrets.PutMetadata, req)
+	return nil, bare404(err)
 }
 
 // checkSettings rejects every setting that differs from wire.Config, because Hizo would neither
 // apply it nor return it on the next read.
-func checkSettings(settings object) error {
+func checkSettings(settings wire.Body) error {
 	for _, key := range slices.Sorted(maps.Keys(settings)) {
-		switch value := unquote(settings[key]); {
-		case isNull(settings[key]):
+		switch value := wire.Unquote(settings[key]); {
+		case wire.IsNull(settings[key]):
 		case key == "max_versions":
 			if value != "0" {
-				return wire.Invalid("max_versions must be 0: Hizo keeps %d versions of each secret", fsm.MaxVersions)
+				return wire.Invalid("max_versions must be 0: Hizo has one fixed limit for all secrets")
 			}
 		case key == "cas_required":
 			if value != "false" {

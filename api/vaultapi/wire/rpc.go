@@ -1,4 +1,4 @@
-package vaultapi
+package wire
 
 import (
 	"context"
@@ -15,11 +15,10 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/requestid"
-	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// infoOf returns the reason and the metadata of a service's error, or nil.
-func infoOf(err error) *errdetails.ErrorInfo {
+// InfoOf returns the reason and the metadata of a service's error, or nil.
+func InfoOf(err error) *errdetails.ErrorInfo {
 	for _, detail := range status.Convert(err).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok {
 			return info
@@ -28,28 +27,30 @@ func infoOf(err error) *errdetails.ErrorInfo {
 	return nil
 }
 
-func reasonOf(err error) string { return infoOf(err).GetReason() }
+// ReasonOf returns the reason of a service's error, or "".
+func ReasonOf(err error) string { return InfoOf(err).GetReason() }
 
-func messageOf(err error) string { return status.Convert(err).Message() }
+// MessageOf returns the message of a service's error.
+func MessageOf(err error) string { return status.Convert(err).Message() }
 
-// wrongCAS reports whether a check-and-set write failed because the client expected a different
+// IsWrongCAS reports whether a check-and-set write failed because the client expected a different
 // current version.
-func wrongCAS(err error) bool { return infoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
+func IsWrongCAS(err error) bool { return InfoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
 
-// toVaultError maps an error to the HTTP status and message that Vault clients expect. The code
-// NotFound becomes 400: where it means a missing secret, the `bare404` function has replaced it.
-func toVaultError(err error) *wire.Error {
-	if e, ok := errors.AsType[*wire.Error](err); ok {
+// ErrorOf maps an error to the HTTP status and message that Vault clients expect. The code
+// NotFound becomes 400: where it means a missing secret, package kv has replaced it.
+func ErrorOf(err error) *Error {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
-	info, e := infoOf(err), &wire.Error{Status: http.StatusBadRequest, Message: messageOf(err)}
+	info, e := InfoOf(err), &Error{Status: http.StatusBadRequest, Message: MessageOf(err)}
 	switch reason, code := info.GetReason(), status.Code(err); {
-	case wrongCAS(err):
+	case IsWrongCAS(err):
 		e.Message = "check-and-set parameter did not match the current version: " + e.Message
 	case code == codes.Unauthenticated:
-		return wire.Denied("invalid token: " + e.Message)
+		return Denied("invalid token: " + e.Message)
 	case code == codes.PermissionDenied:
-		return wire.Denied(e.Message)
+		return Denied(e.Message)
 	case reason == hizov1.ReasonRateLimited, reason == hizov1.ReasonOverloaded:
 		ms, _ := strconv.Atoi(info.GetMetadata()[hizov1.InfoRetryAfter])
 		e.Status, e.RetryAfter = http.StatusTooManyRequests, time.Duration(ms)*time.Millisecond
@@ -61,7 +62,7 @@ func toVaultError(err error) *wire.Error {
 			e.Message = "this node is not the leader: try again, or use the leader at https://" + leader
 		}
 	// Clients retry after a 503. That is safe here, because only reads and logins reach this case.
-	// For writes, the `mutate` function has already replaced the error.
+	// For writes, the `Mutate` function has already replaced the error.
 	case reason == hizov1.ReasonUnknownOutcome:
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
@@ -73,17 +74,17 @@ func toVaultError(err error) *wire.Error {
 	return e
 }
 
-// The number of times that the `mutate` function retries a write whose outcome is unknown, and the
+// The number of times that the `Mutate` function retries a write whose outcome is unknown, and the
 // pause between attempts.
 const (
 	maxRetries = 3
 	retryPause = 100 * time.Millisecond
 )
 
-// mutate calls a mutating RPC with a new request ID. If the outcome is unknown, it retries with the
+// Mutate calls a mutating RPC with a new request ID. If the outcome is unknown, it retries with the
 // same ID, so that the change is applied at most once. If all retries fail, the change may still
-// have taken effect. In that case mutate returns HTTP 409, which Vault clients do not retry.
-func mutate[In, Out any](
+// have taken effect. In that case Mutate returns HTTP 409, which Vault clients do not retry.
+func Mutate[In, Out any](
 	ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In,
 ) (Out, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, requestid.New())
@@ -93,21 +94,26 @@ func mutate[In, Out any](
 	}
 	for n := 0; n < maxRetries && ctx.Err() == nil; n++ {
 		time.Sleep(retryPause)
-		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // in both cases the outcome is now known
+		if out, err = call(ctx, in); err == nil || IsWrongCAS(err) { // in both cases the outcome is now known
 			return out, err
 		}
 	}
-	return out, wire.Errorf(http.StatusConflict,
+	return out, UnknownOutcome()
+}
+
+// UnknownOutcome returns the 409 error for a write that may have taken effect.
+func UnknownOutcome() *Error {
+	return Errorf(http.StatusConflict,
 		"outcome unknown: the request might have taken effect; read the current state before you retry")
 }
 
 // isOutcomeUnknown reports whether a call may have taken effect despite its error.
 func isOutcomeUnknown(err error) bool {
-	switch reasonOf(err) {
+	switch ReasonOf(err) {
 	case hizov1.ReasonUnknownOutcome, hizov1.ReasonInternal:
 		return true
 	case "":
-		return toVaultError(err).Status >= http.StatusInternalServerError
+		return ErrorOf(err).Status >= http.StatusInternalServerError
 	}
 	return false
 }

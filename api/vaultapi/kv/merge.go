@@ -1,8 +1,10 @@
-package vaultapi
+package kv
 
 import (
 	"bytes"
 	"encoding/json"
+
+	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
 // merge applies a JSON merge patch to target (RFC 7396, section 2). patch must be valid JSON. A
@@ -39,7 +41,7 @@ func mergeTree(target any, patch tree) tree {
 	for key, value := range patch {
 		if nested, ok := value.(tree); ok {
 			merged[key] = mergeTree(merged[key], nested)
-		} else if isNull(value.(json.RawMessage)) {
+		} else if wire.IsNull(value.(json.RawMessage)) {
 			delete(merged, key)
 		} else {
 			merged[key] = value

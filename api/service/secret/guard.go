@@ -1,0 +1,117 @@
+package secret
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file restricts callers who may change a secret but not reveal it, such as Writers. Without
+// these guards, they could turn a change into access to values. No guard depends on a stored value.
+
+// guard holds the restrictions on one attempt to change a secret.
+type guard struct {
+	a      *gate.Attempt
+	secret name.Resource
+	active bool // the caller is not allowed to reveal the secret
+}
+
+// change runs a call whose only subject is a change of a secret. Every such call must use it. The
+// `body` callback takes the place of call.Body.
+func (s *Service) change(
+	ctx context.Context, call *gate.Call, body func(*gate.Attempt, guard) (fsm.Body, error),
+) (*gate.Result, error) {
+	t := call.Subjects[0]
+	secret := name.Resource{Vault: t.Resource.Vault(), Path: t.Resource.Name()}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		reveals, err := a.Allows(gate.Subject{Action: policy.Reveal, Resource: t.Resource, Name: t.Name})
+		if err != nil {
+			return nil, err
+		}
+		g := guard{a, secret, !reveals}
+		if g.active {
+			a.DependOn(fsm.ObjSecretUses(secret.Vault))
+			if err := g.checkUnmanaged(); err != nil {
+				return nil, err
+			}
+		}
+		return body(a, g)
+	}
+	return s.gate.Do(ctx, call)
+}
+
+// checkUnmanaged denies any change of a secret that the cluster uses to set passwords. Such a
+// secret's username field decides whose password that is. The secret need not exist yet.
+func (g guard) checkUnmanaged() error {
+	const advice = "so changing it requires permission to reveal it: ask a SecurityEngineer"
+	store, vault, path := g.a.Store, g.secret.Vault, g.secret.Path
+	if store.Index(fsm.ObjRotation(vault, path)) != 0 {
+		return gate.Deny("it has a rotation, " + advice)
+	}
+	admin := fsm.TargetOption{Name: target.OptionAdmin, Value: g.secret.String()}
+	for _, r := range store.RotationsAfter(vault, "") {
+		if slices.Contains(r.Options, admin) {
+			return gate.Deny("it is the admin secret of a rotation, " + advice)
+		}
+	}
+	if store.IsLeaseAdminSecret(vault, path) {
+		return gate.Deny("it is the admin secret of a lease role, " + advice)
+	}
+	return nil
+}
+
+// checkRollback denies a new version that begins with an earlier one.
+func (g guard) checkRollback() error {
+	if g.active {
+		return gate.Deny("a rollback could restore a leaked value, so it requires permission to reveal the secret: " +
+			"store a new value, or ask a SecurityEngineer")
+	}
+	return nil
+}
+
+// limitsFields reports whether the caller is limited to the existing field names, because a
+// pipeline turns every field into a variable. A variable such as HTTPS_PROXY would let the caller
+// redirect the pipeline's jobs. Only a pipeline in the secret's vault can have such a reference.
+func (g guard) limitsFields() bool {
+	if !g.active {
+		return false
+	}
+	for _, p := range g.a.Store.PipelinesAfter(g.secret.Vault, "") {
+		for _, text := range grant.References(&p) {
+			if ref, _ := name.ParseGrant(text); ref.Field == name.AllFields && ref.Resource == g.secret {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkNoNewFields denies the names in `fields` that the current version lacks. If there is no
+// readable current version, all names are new.
+func (g guard) checkNoNewFields(fields map[string][]byte) error {
+	var have []string
+	current, err := g.a.OpenDraft(fsm.Ref{Vault: g.secret.Vault, Path: g.secret.Path})
+	if err == nil {
+		have = current.Fields()
+		current.Wipe()
+	} else if apierror.Code(err) != codes.NotFound {
+		return err
+	}
+	for field := range fields {
+		// Do not quote the name. The denial is audited, and the name could be a value by mistake.
+		if !slices.Contains(have, field) {
+			return gate.Deny("a pipeline takes all its fields with #*, so a new field would become a variable of " +
+				"its jobs: set only those that `hizo secret fields` lists, or ask a SecurityEngineer to add the field")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,21 @@
+package vaultapi
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/hizo/hizo/api/vaultapi/kv"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// Routes returns a name for each route that the handler serves.
+func Routes() []string {
+	routes := slices.Concat(kv.Routes(), wire.StatusPaths, slices.Collect(maps.Keys(sysRoutes)), []string{wire.MountsPath})
+	for method := range logins {
+		routes = append(routes, "auth/"+method)
+	}
+	for _, action := range tokenActions {
+		routes = append(routes, "auth/token/"+action, "auth/token/"+action+"-self")
+	}
+	return routes
+}

@@ -1,0 +1,43 @@
+package agentvault
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/kv"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// write serves a request that is not a read, exactly as the cluster would serve it for the agent's
+// identity. Only the key/value engine can be reached this way.
+func (v *Handler) write(ctx context.Context, req wire.Request) (*wire.Response, error) {
+	if !v.ForwardWrites {
+		return nil, wire.Denied("hizo agent only reads: set vault_api.forward_writes, or send changes to the cluster")
+	}
+	resp, err := kv.Handler{Secrets: hizov1.NewSecretServiceClient(statusConn{v.Cluster})}.Serve(ctx, req)
+	if err != nil {
+		return nil, wire.ErrorOf(err)
+	}
+	return resp, nil
+}
+
+// statusConn converts the errors of a client to the form that package kv expects.
+type statusConn struct{ *client.Client }
+
+func (c statusConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	err := c.Client.Invoke(ctx, method, args, reply, opts...)
+	if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); unknown {
+		return wire.UnknownOutcome() // the client has already retried
+	}
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		if s, failed := e.GRPCStatus().WithDetails(&errdetails.ErrorInfo{Reason: e.Reason, Metadata: e.Metadata}); failed == nil {
+			return s.Err()
+		}
+	}
+	return err
+}
