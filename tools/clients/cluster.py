@@ -76,7 +76,11 @@ def store(secret, value):
     hizo(f"secret import {secret} - --no-pipeline", json.dumps(value))
 
 
-def agent(workload="train", other=None, **vault_api):
+def share(vault, recipient="ml"):
+    hizo(f"vault share add hizo://{vault} --with {recipient}")
+
+
+def agent(workload="ml/train", other=None, **vault_api):
     """Starts hizo agent and returns its URL. `other` holds the other sections of its configuration."""
     base = DIR / str(next(numbers))
     hizo(f"workload secret-id {workload} --out {base}.id")
@@ -137,8 +141,8 @@ killed = []
 
 hizo("user create alice --password-stdin", PASSWORD)
 hizo("role grant SecurityEngineer alice")
-hizo("workload create train")
 store("ml/db/main", {"password": "s3cret", "port": 5432, "admin": "not for the job"})
-hizo("pipeline create ml/train --identity train")
+hizo("workload create ml/train")
+hizo("pipeline create ml/train --identity ml/train")
 hizo("pipeline env set ml/train PASSWORD=hizo://ml/db/main#password PORT=hizo://ml/db/main#port")
 AGENT = agent()

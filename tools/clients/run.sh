@@ -1,26 +1,30 @@
 #!/usr/bin/env bash
 # Installs pinned clients into build/clients, and runs their tests. See README.md.
 #
-#   tools/clients/run.sh [hvac] [go] [node] [java] [consul_template] [vault] [migration]
+#   tools/clients/run.sh [hvac] [go] [node] [java] [consul_template] [vault] [migration] [zenml]
 set -euo pipefail
 cd "$(dirname "$0")"
-[ $# -gt 0 ] || set -- hvac go node java consul_template vault migration
+[ $# -gt 0 ] || set -- hvac go node java consul_template vault migration zenml
 root=$(cd ../.. && pwd)
 out=$root/build/clients
 mkdir -p "$out/bin"
 export PATH=$root/bin:$out/bin:$out/vault/bin:$PATH PYTHONPATH=$out/python NODE_PATH=$out/node_modules
-export CLASSPATH="$out/java:$out/java/*"
+export CLASSPATH="$out/java:$out/java/*" ZENML_PACKAGES=$out/zenml
 
 ../install-deps.sh --require python3 python3-pip openssl
-if ! cmp -s requirements.txt "$out/python/requirements.txt"; then
-  rm -rf "$out/python"
-  python3 -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --target "$out/python" -r requirements.txt
-  cp requirements.txt "$out/python/"
-fi
+pip_install() { # FILE DIRECTORY
+  if ! cmp -s "$1" "$2/$1"; then
+    rm -rf "$2"
+    python3 -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --target "$2" -r "$1"
+    cp "$1" "$2/"
+  fi
+}
+pip_install requirements.txt "$out/python"
 tests=()
 for client in "$@"; do
   case $client in
     hvac) ;;
+    zenml) pip_install requirements-zenml.txt "$ZENML_PACKAGES" ;;
     go) for of in vault openbao; do "${GO:-go}" -C go build -o "$out/bin/$of-client" main.go "$of.go"; done ;;
     node)
       ../install-deps.sh --require npm

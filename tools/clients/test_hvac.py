@@ -10,7 +10,7 @@ import hvac
 import requests
 from hvac.exceptions import Forbidden, InvalidPath, InvalidRequest
 
-from cluster import AGENT, AGENT_LOGS, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, dev, fail_over, follower, hizo, leader, run, store
+from cluster import AGENT, AGENT_LOGS, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, dev, fail_over, follower, hizo, leader, run, share, store
 
 VALUE = {"text": "ü<\n", "digits": "5", "large.number": 2**62 + 1, "none": None, "empty": "", "PATH": {"a": [True, 1.5]}}
 
@@ -50,10 +50,10 @@ class AtServer(unittest.TestCase):
         self.assertFalse(self.client.is_authenticated())
 
     def test_approle_gets_no_value(self):
-        secret_id = hizo("workload secret-id train --uses 2")
+        secret_id = hizo("workload secret-id ml/train --uses 2")
         for _ in range(2):
-            self.assertEqual(self.client.auth.approle.login("train", secret_id)["auth"]["policies"], ["workload"])
-        self.assertRaises(InvalidRequest, self.client.auth.approle.login, "train", secret_id)
+            self.assertEqual(self.client.auth.approle.login("ml/train", secret_id)["auth"]["policies"], ["workload"])
+        self.assertRaises(InvalidRequest, self.client.auth.approle.login, "ml/train", secret_id)
         self.assertRaisesRegex(Forbidden, "hizo agent", read, self.client.secrets.kv.v2, "db/main", vault="ml")
 
     def test_jwt_and_kubernetes(self):
@@ -64,13 +64,13 @@ class AtServer(unittest.TestCase):
         modulus = bytes.fromhex(run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").split("=")[1])
         (DIR / "jwks").write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "k", "e": "AQAB", "n": encode(modulus)}]}))
         hizo("auth issuer put ci --url https://ci.example --keys jwks --audience hizo")
-        hizo("auth binding put ci --issuer ci --workload train --match sub=job")
+        hizo("auth binding put ml/ci --issuer ci --workload ml/train --match sub=job")
         claims = {"iss": "https://ci.example", "aud": "hizo", "sub": "job", "iat": int(time.time()), "exp": int(time.time()) + 600}
         text = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "RS256", "kid": "k"}, claims])
         signature = bytes.fromhex(run("openssl", "dgst", "-sha256", "-sign", "issuer.key", "-hex", stdin=text).split()[-1])
         for login in self.client.auth.jwt.jwt_login, self.client.auth.kubernetes.login:
-            self.assertRaises(InvalidRequest, login, "train", f"{text}.{encode(signature[::-1])}")
-            self.assertEqual(login("train", f"{text}.{encode(signature)}")["auth"]["policies"], ["workload"])
+            self.assertRaises(InvalidRequest, login, "ml/train", f"{text}.{encode(signature[::-1])}")
+            self.assertEqual(login("ml/train", f"{text}.{encode(signature)}")["auth"]["policies"], ["workload"])
 
     def test_write_read_patch(self):
         for _ in range(2):  # the repeated write finds its own version
@@ -148,18 +148,18 @@ class AtAgent(unittest.TestCase):
         self.assertRaisesRegex(Forbidden, "only reads", self.kv.create_or_update_secret, "login", {"a": "b"}, mount_point="auth")
 
     def test_versions_record_and_revocation(self):
-        store("secret/job", {"text": "old"})
-        store("secret/job", VALUE)
-        hizo("pipeline env set ml/train hizo://secret/job#*")
-        self.assertEqual(read(self.kv, "job")["data"], VALUE)
-        self.assertEqual(read(self.kv, "job", 2)["data"], VALUE)
-        self.assertRaises(Forbidden, read, self.kv, "job", 1)
-        self.assertEqual(self.kv.read_secret_metadata("job")["data"]["current_version"], 2)
-        self.assertEqual(hizo("audit search --resource secret/job --action inject --decision allowed").count("workload/train"), 2)
-        hizo("secret delete secret/job")
-        self.assertTrue(read(self.kv, "job")["metadata"]["deletion_time"])
-        hizo("pipeline env unset ml/train hizo://secret/job#*")
-        self.assertRaises(Forbidden, read, self.kv, "job")
+        store("ml/job", {"text": "old"})
+        store("ml/job", VALUE)
+        hizo("pipeline env set ml/train hizo://ml/job#*")
+        self.assertEqual(read(self.kv, "job", vault="ml")["data"], VALUE)
+        self.assertEqual(read(self.kv, "job", 2, vault="ml")["data"], VALUE)
+        self.assertRaises(Forbidden, read, self.kv, "job", 1, vault="ml")
+        self.assertEqual(self.kv.read_secret_metadata("job", "ml")["data"]["current_version"], 2)
+        self.assertEqual(hizo("audit search --resource ml/job --action inject --decision allowed").count("workload/ml/train"), 2)
+        hizo("secret delete ml/job")
+        self.assertTrue(read(self.kv, "job", vault="ml")["metadata"]["deletion_time"])
+        hizo("pipeline env unset ml/train hizo://ml/job#*")
+        self.assertRaises(Forbidden, read, self.kv, "job", vault="ml")
 
     def test_denied_as_missing(self):
         kv = hvac.Client(agent(denied_as_missing=True)).secrets.kv.v2
@@ -188,6 +188,8 @@ class AtAgent(unittest.TestCase):
 
     def test_other_mounts(self):
         """hvac 2.4.0 puts data/ after the whole mount_point, and nothing in between for KV version 1."""
+        hizo("vault create group")
+        share("group")
         for path in "db", "kv/db", "config":
             store(f"group/{path}", {"path": path})
             hizo(f"pipeline env set ml/train GROUP_{len(path)}=hizo://group/{path}#path")
@@ -221,8 +223,9 @@ class AtAgent(unittest.TestCase):
 
     def test_policies_count(self):
         store("open/a", VALUE)
+        share("open")
         hizo("pipeline env set ml/train TEXT=hizo://open/a#text")
-        rule = '(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"open");'
+        rule = '(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"open");'
         (DIR / "policy").write_text("permit " + rule)
         hizo("policy put open @policy")
         self.assertEqual(read(self.kv, "a", vault="open")["data"], VALUE)
@@ -260,6 +263,51 @@ class AtAgent(unittest.TestCase):
 
         other = agent(users=["65534"])
         self.assertEqual([ask(0, AGENT), ask(65534, AGENT), ask(0, other), ask(65534, other)], [200, 403, 403, 200])
+
+
+class AtAgentOfAWriter(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        hizo("vault create app")
+        hizo("workload create app/writer")
+        hizo("role grant Writer workload/app/writer --vault app --path own")
+        # The policy names no vault, and still reaches no other team.
+        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"app/writer", action == Hizo::Action::"inject", resource);')
+        hizo("policy put writer @policy")
+        cls.url = agent("app/writer", forward_writes=True)
+        cls.client = hvac.Client(cls.url, token=TOKEN)  # the token adds no permission here
+
+    def test_read_after_write(self):
+        kv = self.client.secrets.kv.v2
+        for n in range(1, 4):
+            kv.create_or_update_secret("own/a", VALUE | {"n": n}, cas=n - 1, mount_point="app")
+            self.assertEqual(read(kv, "own/a", vault="app")["data"], VALUE | {"n": n})
+        self.assertRaisesRegex(InvalidRequest, "check-and-set", kv.create_or_update_secret, "own/a", {}, cas=1, mount_point="app")
+        kv.create_or_update_secret("own/large", {"a": "x" * 500_000}, mount_point="app")
+        self.assertEqual(kv.list_secrets("own", "app")["data"]["keys"], ["a", "large"])
+        self.assertRaises(Forbidden, kv.create_or_update_secret, "other", {"a": "b"}, mount_point="app")
+        self.assertRaises(Forbidden, kv.delete_metadata_and_all_versions, "own/a", "app")
+        self.assertRaises(InvalidRequest, self.client.auth.token.revoke, TOKEN)
+        self.assertEqual(requests.put(self.url + "/v1/app/data/own/a", b" " * 3_000_000, headers=AtAgent.HEADER).status_code, 413)
+
+    def test_foreign_looks_absent(self):
+        def responses():
+            got = {}
+            lines = "GET sys/mounts,GET sys/internal/ui/mounts/theirs/x/data,GET theirs/config,POST theirs/config,GET theirs/x/db,LIST theirs/x".split(",")
+            lines += [f"{verb} theirs/{kind}" for verb in ("GET", "LIST", "POST", "PATCH", "DELETE")
+                      for kind in ("data/x/db", "x/data/db", "metadata/x", "delete/x/db", "undelete/x/db", "destroy/x/db")]
+            for line in lines:
+                verb, path = line.split()
+                body = "{}" if "config" in path or "metadata" in path else '{"data":{"a":"b"},"versions":[1]}'
+                r = requests.request(verb, f"{self.url}/v1/{path}", data=body, headers=AtAgent.HEADER | {"Content-Type": "application/merge-patch+json"})
+                self.assertTrue(path.startswith("sys/") or r.status_code in (400, 403, 405) or line == "GET theirs/config", line)
+                got[line] = r.status_code, r.json() | {"request_id": ""}
+            return got
+
+        absent = responses()
+        for path in "x", "x/db", "x/data/db", "config":
+            store(f"theirs/{path}", {"a": "b"})
+        self.assertEqual(responses(), absent)
 
 
 class FailOver(unittest.TestCase):

@@ -13,10 +13,12 @@ PROPERTIES = {key: value for secret in SECRETS.values() for key, value in secret
 
 def setUpModule():
     hizo("vault create spring")
+    hizo("workload create spring/job")
+    hizo("pipeline create spring/job --identity spring/job")
     kv = hvac.Client(follower(), token=TOKEN, verify=CA).secrets.kv.v2
     for secret, value in SECRETS.items():
         kv.create_or_update_secret(secret.removeprefix("spring/"), value, mount_point="spring")
-        hizo(f"pipeline env set ml/train hizo://{secret}#*")
+        hizo(f"pipeline env set spring/job hizo://{secret}#*")
     run("keytool", "-importcert", "-noprompt", "-file", CA, "-keystore", "trust.p12", "-storepass", "changeit")
 
 
@@ -37,13 +39,13 @@ class Spring(unittest.TestCase):
         self.assertRegex(printed, "mounts=.*spring/")
 
     def test_documented_settings(self):
-        self.check(self.start(agent(require_request_header=False, denied_as_missing=True)))
+        self.check(self.start(agent("spring/job", require_request_header=False, denied_as_missing=True)))
 
     def test_server(self):
         self.check(self.start(follower(), TOKEN))
 
     def test_agent_logs_why_it_rejects(self):
-        url = agent()
+        url = agent("spring/job")
         self.assertRaises(AssertionError, self.start, url, fail_fast="false")  # getMounts fails
         dev.until(lambda: "Vault client" in AGENT_LOGS[url].read_text())
         self.assertEqual(AGENT_LOGS[url].read_text().count("require_request_header"), 1)

@@ -8,7 +8,7 @@ import unittest
 import hvac
 import requests
 
-from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run, store
+from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run, share, store
 
 PAGE = HERE / "../../docs/guides/migrate-from-vault.md"
 
@@ -84,11 +84,13 @@ class Migration(unittest.TestCase):
             self.assertIn(note, told.get(what, ""), rows)
 
         store("all/db", {"name": "another secret"})
-        hizo("workload create all")
-        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource);')
+        hizo("workload create all/job")
+        for vault in "old", "new":
+            share(vault, "all")
+        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all/job", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource);')
         hizo("policy put all @policy")
         headers, same = {"X-Vault-Request": "true"}, 0
-        for url in self.env["HIZO_URL"], agent("all"):
+        for url in self.env["HIZO_URL"], agent("all/job"):
             for mount, version in mounts.items():
                 for path in paths:
                     api_path = f"/v1/{mount}/{'data/' * (version - 1)}{path}"

@@ -2,11 +2,25 @@ import json
 import sys
 import unittest
 
-from cluster import CA, DIR, HERE, TOKEN, agent, fail_over, follower, hizo, run, store
+from cluster import CA, DIR, HERE, PASSWORD, TOKEN, agent, fail_over, follower, hizo, run, share, store
 
 
 class Vault(unittest.TestCase):
     def test_commands(self):
+        self.check_commands("ml", TOKEN)
+
+    def test_commands_of_a_team(self):
+        hizo("vault create team")
+        hizo("vault delegate team")
+        hizo("user create lena --password-stdin", PASSWORD)
+        hizo("role grant SecurityEngineer lena --vault team")
+        env = {"VAULT_ADDR": follower(), "VAULT_CACERT": CA}
+        env["VAULT_TOKEN"] = run("vault", "login", "-token-only", "-method=userpass", "username=lena", "password=-", stdin=PASSWORD, **env)
+        self.check_commands("team", env["VAULT_TOKEN"])
+        self.assertNotIn("ml/", run("vault", "secrets", "list", **env))
+        self.assertRaisesRegex(AssertionError, "vault not found, or", run, "vault", "kv", "get", "ml/db/main", **env)
+
+    def check_commands(self, vault, token):
         server = follower()
         for command, shows in [
             ("status", "Sealed"), ("token lookup", "SecurityEngineer"), ("token renew", "token_accessor"), ("secrets list", "ml/"),
@@ -17,11 +31,13 @@ class Vault(unittest.TestCase):
             ("kv metadata get ml/commands/a", "true"), ("kv metadata delete ml/commands/a", "Success"),
         ]:
             with self.subTest(command):
-                self.assertIn(shows, run("vault", *command.split(), VAULT_ADDR=server, VAULT_CACERT=CA, VAULT_TOKEN=TOKEN))
+                printed = run("vault", *command.replace("ml", vault).split(), VAULT_ADDR=server, VAULT_CACERT=CA, VAULT_TOKEN=token)
+                self.assertIn(shows.replace("ml", vault), printed)
 
     def test_no_other_secret(self):
         """The Vault 2.0.1 CLI looks up -mount as it looks up a secret, and appends its argument to the result."""
         hizo("vault create two")
+        share("two")
         for i, path in enumerate(["kv", "kv/db", "db", "leaf", "x/db", "x/data/db"]):
             store(f"two/{path}", {"path": path})
             hizo(f"pipeline env set ml/train TWO_{i}=hizo://two/{path}#path")
