@@ -283,7 +283,7 @@ func TestWriterWithPaths(t *testing.T) {
 	c := startWriterCluster(t)
 	lena, wanda := c.Team("a", "lena"), c.User("wanda")
 	for _, path := range strings.Fields("keys keys/a keys/b/c keys-2 keys2/a other x/y x/z") {
-		c.Put("a", path, "k", "v")
+		c.Put("a", path, "token", "v")
 	}
 	c.Vault("b")
 	c.Share("hizo://a/keys/a", "b")
