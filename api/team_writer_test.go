@@ -258,7 +258,9 @@ func TestWriterLearnsNoValue(t *testing.T) {
 			return fmt.Sprintln(out.GetVersion(), err)
 		}
 		text := put("right", new(uint32)) + put(guess, new(uint32)) + put(guess, nil) + put("right", nil)
-		out, err := s.Update(c.ctx, &hizov1.UpdateRequest{Vault: "a", Path: path, Set: map[string][]byte{"k": []byte(guess)}})
+		out, err := s.Update(c.ctx, &hizov1.UpdateRequest{
+			Vault: "a", Path: path, Set: map[string][]byte{"k": []byte(guess)},
+		})
 		return strings.ReplaceAll(text+fmt.Sprintln(out.GetVersion(), err), path, "")
 	}
 	if right, wrong := responses("path1", "right"), responses("path2", "wrong"); right != wrong ||
@@ -340,8 +342,8 @@ func TestAgentCallsAfterShareRemoval(t *testing.T) {
 	t.Parallel()
 	c := startWriterCluster(t)
 	c.Vault("b")
-	c.Share("hizo://b/db", "a")
 	c.Put("b", "db", "k", "v")
+	c.Share("hizo://b/db", "a")
 	must(0, c.refer("a/p", "hizo://b/db#k"))
 	must(c.Engineer.Pipelines().SetIdentities(c.ctx,
 		&hizov1.SetIdentitiesRequest{Vault: "a", Name: "p", Add: []string{"a/writer"}}))

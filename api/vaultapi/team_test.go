@@ -103,7 +103,8 @@ func TestEveryRouteKeepsToItsScope(t *testing.T) {
 	}
 	lena := c.Team("mine", "lena")
 	job := fill("mine", "org/model")
-	must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "wide", Text: `permit (principal is Hizo::Workload,
+	must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "wide", Text: `permit (
+		principal is Hizo::Workload,
 		action in [Hizo::Action::"inject", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"delete",
 		Hizo::Action::"destroy"], resource);`}))
 	c.Grant("Writer", "workload/mine/job", "mine")
