@@ -61,8 +61,8 @@ class Process:
         self.until(lambda: self.counted()[-1] >= n)
 
 
-def run(*argv, stdin="", **env):
-    done = subprocess.run(argv, input=stdin, env=os.environ | env, cwd=DIR, text=True, capture_output=True, timeout=120)
+def run(*argv, stdin="", timeout=120, **env):
+    done = subprocess.run(argv, input=stdin, env=os.environ | env, cwd=DIR, text=True, capture_output=True, timeout=timeout)
     assert done.returncode == 0, f"{argv}: {done.stdout}{done.stderr}"
     return done.stdout.strip()
 

@@ -22,6 +22,7 @@ class ZenML(unittest.TestCase):
         }
         kept = run(
             sys.executable, HERE / "zenml_client.py", ZENML_ANALYTICS_OPT_IN="false",
+            timeout=900,  # its first start compiles all modules and migrates a database
             PYTHONPATH=os.environ["PYTHONPATH"] + os.pathsep + os.environ["ZENML_PACKAGES"],
             **{"ZENML_SECRETS_STORE_" + key: value for key, value in store.items()}).split()[-1]
         self.assertEqual([line.split()[:2] for line in hizo("secret list mlops").splitlines()[1:]], [[f"zenml/{kept}", "2"]])
