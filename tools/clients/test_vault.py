@@ -10,13 +10,13 @@ class Vault(unittest.TestCase):
         self.check_commands("ml", TOKEN)
 
     def test_commands_of_a_team(self):
-        hizo("vault create team")
-        hizo("vault delegate team")
+        hizo("vault create vision")
+        hizo("vault delegate vision")
         hizo("user create lena --password-stdin", PASSWORD)
-        hizo("role grant SecurityEngineer lena --vault team")
+        hizo("role grant SecurityEngineer lena --vault vision")
         env = {"VAULT_ADDR": follower(), "VAULT_CACERT": CA}
         env["VAULT_TOKEN"] = run("vault", "login", "-token-only", "-method=userpass", "username=lena", "password=-", stdin=PASSWORD, **env)
-        self.check_commands("team", env["VAULT_TOKEN"])
+        self.check_commands("vision", env["VAULT_TOKEN"])
         self.assertNotIn("ml/", run("vault", "secrets", "list", **env))
         self.assertRaisesRegex(AssertionError, "vault not found, or", run, "vault", "kv", "get", "ml/db/main", **env)
 
