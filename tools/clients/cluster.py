@@ -61,8 +61,8 @@ class Process:
         self.until(lambda: self.counted()[-1] >= n)
 
 
-def run(*argv, stdin="", **env):
-    done = subprocess.run(argv, input=stdin, env=os.environ | env, cwd=DIR, text=True, capture_output=True, timeout=120)
+def run(*argv, stdin="", timeout=120, **env):
+    done = subprocess.run(argv, input=stdin, env=os.environ | env, cwd=DIR, text=True, capture_output=True, timeout=timeout)
     assert done.returncode == 0, f"{argv}: {done.stdout}{done.stderr}"
     return done.stdout.strip()
 
@@ -74,6 +74,10 @@ def hizo(command, stdin=""):
 
 def store(secret, value):
     hizo(f"secret import {secret} - --no-pipeline", json.dumps(value))
+
+
+def share(vault, recipient="ml"):
+    hizo(f"vault share add hizo://{vault} --with {recipient}")
 
 
 def agent(workload="ml/train", other=None, **vault_api):
@@ -139,6 +143,6 @@ hizo("user create alice --password-stdin", PASSWORD)
 hizo("role grant SecurityEngineer alice")
 store("ml/db/main", {"password": "s3cret", "port": 5432, "admin": "not for the job"})
 hizo("workload create ml/train")
-hizo("pipeline create ml/train --identity train")
+hizo("pipeline create ml/train --identity ml/train")
 hizo("pipeline env set ml/train PASSWORD=hizo://ml/db/main#password PORT=hizo://ml/db/main#port")
 AGENT = agent()

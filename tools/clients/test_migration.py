@@ -8,7 +8,7 @@ import unittest
 import hvac
 import requests
 
-from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run, store
+from cluster import ADMIN, CA, DIR, HERE, TOKEN, Process, agent, follower, hizo, run, share, store
 
 PAGE = HERE / "../../docs/guides/migrate-from-vault.md"
 
@@ -86,7 +86,7 @@ class Migration(unittest.TestCase):
         store("all/db", {"name": "another secret"})
         hizo("workload create all/job")
         for vault in "old", "new":
-            hizo(f"vault share add {vault} --with all")
+            share(vault, "all")
         (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all/job", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource);')
         hizo("policy put all @policy")
         headers, same = {"X-Vault-Request": "true"}, 0

@@ -49,6 +49,10 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // show prints the roles that the principal has after a change, or returns err if the change failed.
 func (c *roleOf) show(s *cli.Session, r *hizov1.RoleResponse, err error) error {
+	if affected := r.GetPipelines(); len(affected) > 0 {
+		s.Note("warning: by changing an address, this Writer can make these pipelines send their other values there: %s",
+			strings.Join(affected, ", "))
+	}
 	label := "roles of " + c.Name
 	if c.Vault != "" {
 		label += " in " + c.Vault
