@@ -95,6 +95,8 @@ var fullLists = map[string]struct {
 
 // shortLists names all other lists in responses, grouped by the reason why they need no pagination.
 var shortLists = map[string]string{
+	"16 scopes and 256 groups": "SSOProvider.scopes SSOProvider.admit",
+
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable

@@ -33,6 +33,7 @@ const (
 	maxForwardedOwn    = 4096      // maximum bytes of a record about the member itself
 	maxForwardedAudits = 64        // maximum number of audit records in one forwarded command
 	maxForwardText     = 16 << 10  // maximum bytes of an audit record's encrypted part
+	maxForwardDetail   = 2 << 10   // maximum bytes of an audit record's detail, which can name a pipeline and a group
 	forwardMinCost     = 1 << 10   // a smaller record counts as this many bytes toward the rate limit
 	forwardRate        = 512 << 10 // bytes per second per member
 	forwardBurst       = 2 << 20
@@ -216,7 +217,7 @@ func checkForwardable(from string, size int, cmd fsm.Command) error {
 		case a.Decision == fsm.Allowed && !slices.Contains(forwardedActions, a.Action):
 			return no("an allowed " + a.Action)
 		case a.Action == "" || !isPrintable(a.Action, 64) || !isPrintable(a.Resource, fsm.MaxName) ||
-			!isPrintable(a.Detail, 256):
+			!isPrintable(a.Detail, maxForwardDetail):
 			return no("unreadable text")
 		case strings.Contains(a.Detail, viaPrefix):
 			return no("a record that names its forwarder")

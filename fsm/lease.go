@@ -135,6 +135,7 @@ type Lease struct {
 
 	Login  string  // identifies the login that requested the lease; see LoginScope
 	Claims []Claim // claims of the requesting token, sorted
+	Group  string  // "group/NAME" if a user runs the pipeline as a member of that group
 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
@@ -183,6 +184,9 @@ func (l *Lease) scopes() []string {
 		if isUser(l.Principal) {
 			scopes = append(scopes, leaseScope(leasesOfPipelineUser, l.Pipeline+"/"+l.Principal))
 		}
+		if l.Group != "" {
+			scopes = append(scopes, leaseScope(leasesOfPipelineUser, l.Pipeline+"/"+l.Group))
+		}
 	}
 	if l.Login != "" {
 		scopes = append(scopes, leaseScope(LeasesOfLogin, l.Login))
@@ -211,7 +215,7 @@ func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 func (l Lease) MACBody() []byte {
 	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).
-		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims)
+		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims).text(l.Group)
 }
 
 // ObjLeaseRole returns the database key of a lease role, "leaserole/VAULT/NAME".
@@ -474,7 +478,7 @@ func (b *LeaseCreate) apply(t *tx) outcome {
 	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) ||
 		!isIdentity(l.Principal) ||
 		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" &&
-		!isPath(l.Login) || l.MaxExpires < l.Expires {
+		!isPath(l.Login) || l.Group != "" && !isGroup(l.Group) || l.MaxExpires < l.Expires {
 		return reject(CodeInvalid)
 	}
 	if l.Expires <= t.time {

@@ -22,7 +22,7 @@ const (
 	LeasesOfLogin = "login" // LoginScope returns the scope name
 	LeasesOfClaim = "claim" // ClaimScope returns the scope name
 
-	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME
+	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME or VAULT/PIPELINE/group/NAME
 )
 
 // LoginScope returns the name that groups the leases of one login (see LeasesOfLogin). Normally

@@ -131,7 +131,7 @@ func (b *RoleBinding) apply(t *tx) outcome {
 	group := isGroup(b.Principal)
 	switch {
 	case !isSegment(b.Role), !group && !isIdentity(b.Principal), b.Vault == "" && (group || b.Path != ""),
-		b.Path != "" && !isPath(b.Path):
+		b.Path != "" && !isPath(b.Path), group && b.Role == RoleSecurityEngineer:
 		return reject(CodeInvalid)
 	case !group && t.lookup(b.Principal) == nil, b.Vault != "" && t.lookup(ObjVault(b.Vault)) == nil:
 		return reject(CodeNotFound)

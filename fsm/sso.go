@@ -32,6 +32,10 @@ type SSOProvider struct {
 	By                 string
 	MAC                []byte
 	Changed            uint64
+
+	Scopes      []string // OAuth scopes to request in addition to "openid"
+	GroupsClaim string   // the ID token's claim that lists the user's groups; empty if logins have no groups
+	Admit       []string // the groups whose members get a user at their first login, without "group/"
 }
 
 // SSOAccount binds a user to an account at an identity provider.
@@ -39,14 +43,21 @@ type SSOAccount struct {
 	User            string
 	Issuer, Subject string
 	ID              uint64 // random identifier of this binding
-	By              string // who created the one-time link that was used to bind the account
-	Created         int64
-	MAC             []byte
-	Changed         uint64
+	// who created the one-time link that was used to bind the account, or the group that admitted it
+	By      string
+	Created int64
+	MAC     []byte
+	Changed uint64
 }
 
-// ssoSubject is an index entry that maps an SSO account to its user.
-type ssoSubject struct{ User string }
+// IsAdmitted reports whether the account got its user as a member of a group in SSOProvider.Admit.
+func (a *SSOAccount) IsAdmitted() bool { return isGroup(a.By) }
+
+// ssoSubject is an index entry that maps an SSO account to its user. It remains when the account is
+// unbound, so that a person whose user was disabled cannot be admitted again under another name.
+type ssoSubject struct {
+	User string // empty if the account is no longer bound
+}
 
 // SSODelete removes the SSO provider. Accounts stay bound to their users, and become usable again
 // if a provider with the same issuer URL is configured.
@@ -56,13 +67,16 @@ type SSODelete struct{}
 type SSOUnbind struct{ User string }
 
 // SSOLogin stores the token of a single sign-on login. If the Link field is set, the command first
-// redeems that one-time link, and binds the SSO account in the Account field to the user.
+// redeems that one-time link, and binds the SSO account in the Account field to the user. If NewUser
+// has a name, the command first creates that user, and binds the account to it. This fails with
+// CodeExists if the user exists, or if the account was ever bound.
 type SSOLogin struct {
 	Token         Token
 	Ticket        []byte // hash that identifies this login attempt; each hash is accepted only once
 	TicketExpires int64
 	Link          []byte // hash of a one-time link, or empty
 	Account       SSOAccount
+	NewUser       User
 }
 
 // ObjSSO is the database key of the cluster's only SSOProvider.
@@ -92,6 +106,12 @@ func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	return a, ok && a.Issuer == issuer && a.Subject == subject
 }
 
+// SSOAccountWasBound reports whether an SSO account is bound to a user, or ever was.
+func (s *Store) SSOAccountWasBound(issuer, subject string) bool {
+	_, ok := read[ssoSubject](s, objSSOSubject(issuer, subject))
+	return ok
+}
+
 // SSOAccountsAfter is like UsersAfter, for single sign-on accounts by user name.
 func (s *Store) SSOAccountsAfter(after string) iter.Seq2[string, SSOAccount] {
 	return listAfter[SSOAccount](s, ObjSSOAccount(""), after)
@@ -106,7 +126,8 @@ func (SSOProvider) MACDomain() string { return "hizo/mac/sso/1" }
 // MACBody implements MACed. It covers all settings.
 func (p SSOProvider) MACBody() []byte {
 	return tuple(nil).text(p.URL).text(p.ClientID).bytes(p.ClientSecret).bytes(p.CA).flag(p.Local).
-		flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.DeviceClientID).bytes(p.DeviceClientSecret).text(p.By)
+		flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.DeviceClientID).bytes(p.DeviceClientSecret).text(p.By).
+		texts(p.Scopes).text(p.GroupsClaim).texts(p.Admit)
 }
 
 // MACDomain implements MACed.
@@ -148,7 +169,7 @@ func (t *tx) unbindSSOAccount(user string) bool {
 	if have != nil {
 		t.del(ObjSSOAccount(user))
 		t.deleteWithOrigin(ObjSSOAccount(user))
-		t.del(objSSOSubject(have.Issuer, have.Subject))
+		t.put(objSSOSubject(have.Issuer, have.Subject), &ssoSubject{})
 	}
 	return have != nil
 }
@@ -163,7 +184,7 @@ func (b *SSOLogin) apply(t *tx) outcome {
 	case t.lookup(ticket) != nil:
 		return reject(CodeUsed)
 	}
-	if len(b.Link) > 0 {
+	if len(b.Link) > 0 || b.NewUser.Name != "" {
 		if code := b.bind(t); code != CodeOK {
 			return reject(code)
 		}
@@ -185,12 +206,23 @@ func (b *SSOLogin) bind(t *tx) Code {
 	if ObjUser(a.User) != b.Token.Principal || a.Subject == "" {
 		return CodeInvalid
 	}
-	if code := t.spendLink(b.Link, a.User, LinkAccount); code != CodeOK {
+	index := objSSOSubject(a.Issuer, a.Subject)
+	var code Code
+	switch {
+	case len(b.Link) > 0:
+		code = t.spendLink(b.Link, a.User, LinkAccount)
+	case b.NewUser.Name != a.User || !a.IsAdmitted():
+		code = CodeInvalid
+	case t.lookup(index) != nil:
+		code = CodeExists
+	default:
+		code = (&UserPut{User: b.NewUser}).apply(t).Code
+	}
+	if code != CodeOK {
 		return code
 	}
 	t.unbindSSOAccount(a.User)
-	index := objSSOSubject(a.Issuer, a.Subject)
-	if t.lookup(index) != nil {
+	if have := find[ssoSubject](t, index); have != nil && have.User != "" {
 		return CodeExists
 	}
 	a.Created, a.Changed = t.time, t.index

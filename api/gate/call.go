@@ -104,6 +104,7 @@ type Attempt struct {
 	forLeaseHolders bool   // whether an expired token is accepted while it has active leases
 	named           string // pipeline name sent by the client; not yet validated
 	run             *Run   // the pipeline that the caller runs; set by CallerRun
+	runGroup        string // see RunGroup
 	sentPassword    bool   // whether the request contains a password
 	timed           bool   // whether a policy depends on the time; set by Recheck
 	counted         bool   // whether the call was already charged to the Limits.Self rate limit

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
@@ -81,6 +82,7 @@ type Login struct {
 	// returned to the client if DenialReason is set; defaults to errFederated()
 	DenialError error
 	Claims      map[string]string // extra claims for the encrypted part of the audit record
+	AdmittedBy  string            // "group/NAME" if the login creates its user, as a member of that group
 }
 
 // errLogin is the error for every failed login. It does not disclose whether the account exists.
@@ -303,6 +305,11 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 	}
 	audit.Decision, audit.Detail = fsm.Allowed, l.Method
 	cmd.Audits = []fsm.Audit{audit}
+	if l.AdmittedBy != "" {
+		cmd.Audits = append(cmd.Audits, fsm.Audit{
+			Action: string(policy.UserCreate), Resource: who, Decision: fsm.Allowed, Detail: viaGroup(l.AdmittedBy),
+		})
+	}
 	if l.Mutation != nil {
 		if cmd.Fingerprint, err = fingerprint(ctx, a.View, l.Mutation); err != nil {
 			return nil, err

@@ -30,7 +30,9 @@ type Run struct {
 // or the permission changes before the Raft command is applied, the gate retries the call.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller, a.named)
-	a.run = run
+	if a.run = run; run != nil {
+		a.runGroup = run.Group
+	}
 	return run, err
 }
 
@@ -74,6 +76,9 @@ func (a *Attempt) runOf(caller *Caller, named string) (*Run, error) {
 // MayRun reports whether the caller is a user who is allowed to run a pipeline.
 func (a *Attempt) MayRun(n name.PipelineName) (bool, error) {
 	grantee, err := a.runsAs(a.Caller, n)
+	if grantee != a.Caller.Name {
+		a.runGroup = grantee
+	}
 	return grantee != "", err
 }
 
@@ -222,24 +227,29 @@ func (run *Run) hint(t *Subject) string {
 // pipeline. Do not change the text: existing audit logs contain it.
 const asPipeline = "as pipeline "
 
-// withPipeline prefixes the detail text of an audit record with the pipeline that the user asked to
-// run, if any.
-func (a *Attempt) withPipeline(detail string) string {
-	if a.run == nil || a.run.named == "" || a.run.who.Kind != name.KindUser {
-		return detail
+// withAuthority prefixes the detail text of an audit record with the pipeline that the user asked
+// to run, and with the group whose grant the user has used. Either can be absent. The full form is
+// "as pipeline VAULT/NAME via group/NAME: DETAIL".
+func (a *Attempt) withAuthority(t *Subject, detail string) string {
+	var prefix string
+	if a.run != nil && a.run.named != "" && a.run.who.Kind == name.KindUser {
+		prefix = asPipeline + a.run.named
 	}
-	if detail == "" {
-		return asPipeline + a.run.named
+	if group := a.groupFor(t); group != "" {
+		prefix = strings.TrimLeft(prefix+" "+viaGroup(group), " ")
 	}
-	return asPipeline + a.run.named + ": " + detail
+	if prefix == "" || detail == "" {
+		return prefix + detail
+	}
+	return prefix + ": " + detail
 }
 
-// PipelineFromDetail extracts the pipeline name that withPipeline added to the detail text of an
+// PipelineFromDetail extracts the pipeline name that withAuthority added to the detail text of an
 // audit record. It returns "" if there is none.
 func PipelineFromDetail(detail string) string {
 	rest, ok := strings.CutPrefix(detail, asPipeline)
 	if !ok {
 		return ""
 	}
-	return rest[:strings.IndexAny(rest+":", ":;")]
+	return rest[:strings.IndexAny(rest+":", ":; ")]
 }

@@ -79,7 +79,7 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	}
 	audits := make([]fsm.Audit, len(verdicts))
 	for i, v := range verdicts {
-		audits[i] = a.publicAudit(c, v)
+		audits[i] = a.publicAudit(c, &a.Subjects[i], v)
 		claims := claims
 		// Only the call's first audit record holds the passkey signature. The other records are
 		// linked to it by the request ID.
@@ -95,12 +95,12 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 }
 
 // publicAudit builds the unencrypted fields of the audit record for one allowed action.
-func (a *Attempt) publicAudit(c *Call, v *verdict) fsm.Audit {
+func (a *Attempt) publicAudit(c *Call, t *Subject, v *verdict) fsm.Audit {
 	audit := v.audit
 	if c.Detail != "" {
 		audit.Detail = strings.TrimLeft(audit.Detail+" "+c.Detail, " ")
 	}
-	audit.Detail, audit.Generation = a.withPipeline(audit.Detail), a.Cluster.AuditGeneration
+	audit.Detail, audit.Generation = a.withAuthority(t, audit.Detail), a.Cluster.AuditGeneration
 	return audit
 }
 

@@ -17,7 +17,10 @@ import (
 // only while the caller has access. Gate.AttemptOf restores the context.
 func (a *Attempt) Requester() *fsm.Requester {
 	addr, _ := a.origin.addr.MarshalText() // never fails; empty for an unknown address
-	return a.Store.NewRequester(a.Caller.token, a.named, string(addr))
+	// A login's groups can take 48 KiB, which is too much to store with every consumer.
+	login := a.Caller.token
+	login.Groups = a.runnerGroups()
+	return a.Store.NewRequester(login, a.named, string(addr))
 }
 
 // AttemptOf returns an attempt that decides as if an earlier request were made again now. It
@@ -40,6 +43,9 @@ func (g *Gate) AttemptOf(r *fsm.Requester) (*Attempt, error) {
 		Principal: principal, Name: login.Principal, Method: login.Method, Groups: login.Groups,
 		// Cached decisions depend on nothing of a caller but its name and the roles that count.
 		cacheKey: sha256.Sum256([]byte(rolesKey)), reads: []fsm.Read{{Object: rolesKey, Index: a.Store.Index(rolesKey)}},
+	}
+	if a.Now >= login.MaxExpires {
+		a.Caller.Groups = nil // only a new login can show that the user is still a member
 	}
 	if a.Caller.Roles, err = a.rolesOf(login.Principal); err != nil {
 		return nil, err

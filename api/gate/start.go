@@ -139,8 +139,8 @@ func (s *start) addLogin(ctx context.Context, c *Call, a *Attempt, verdicts []*v
 		Action: actionLogin, Resource: who, Decision: fsm.Allowed, Detail: l.Method,
 		Generation: a.Cluster.AuditGeneration, Private: private,
 	})
-	for _, v := range verdicts {
-		cmd.Audits = append(cmd.Audits, a.publicAudit(c, v))
+	for i, v := range verdicts {
+		cmd.Audits = append(cmd.Audits, a.publicAudit(c, &a.Subjects[i], v))
 	}
 	return err
 }

@@ -84,9 +84,7 @@ func (a *Attempt) bindingsIn(who *Caller, vault string) ([]fsm.RoleBinding, erro
 			if err := a.VerifyMAC(b, b.MAC, fsm.ObjVaultGrants(vault)); err != nil {
 				return nil, err
 			}
-			// A device code can be phished. Such a login stays valid without the role, so that one
-			// team cannot end the logins of another team's users by granting them a role.
-			if b.Role != policy.SecurityEngineer || who.Method != MethodDevice || a.engineersMayUseDevices() {
+			if !a.IsWithheld(who, b) {
 				bindings = append(bindings, b)
 			}
 		}
@@ -95,9 +93,15 @@ func (a *Attempt) bindingsIn(who *Caller, vault string) ([]fsm.RoleBinding, erro
 	return bindings, nil
 }
 
-func (v View) engineersMayUseDevices() bool {
+// IsWithheld reports whether a login lacks one of its user's roles in a vault. A device code can be
+// phished, so such a login is no SecurityEngineer unless the SSO settings allow it. The login stays
+// valid, so that one team cannot end the logins of another team's users by granting them a role.
+func (v View) IsWithheld(who *Caller, b fsm.RoleBinding) bool {
+	if b.Role != policy.SecurityEngineer || who.Method != MethodDevice {
+		return false
+	}
 	p, _ := v.Store.SSOProvider()
-	return p.DeviceEngineers && v.VerifyMAC(p, p.MAC, fsm.ObjSSO) == nil
+	return !p.DeviceEngineers || v.VerifyMAC(p, p.MAC, fsm.ObjSSO) != nil
 }
 
 // Grantees yields the principals whose grants apply to the caller: the caller, then its groups.
@@ -241,8 +245,14 @@ func InVaults[T any](vaults Vaults, after string, list func(vault, after string)
 	}
 }
 
-// scopeHint explains a denial to a caller whose roles count only in other vaults.
+// scopeHint explains a denial to a caller whose roles count only in other vaults, or with another
+// login method.
 func (a *Attempt) scopeHint(t *Subject) string {
+	if t.Action.HasVaultScope() && slices.ContainsFunc(a.Store.AllVaultRoles(a.Caller.Name), func(b fsm.RoleBinding) bool {
+		return (t.Resource.IsAnyVault() || b.Vault == t.Resource.Vault()) && a.IsWithheld(a.Caller, b)
+	}) {
+		return "; a login by device code lacks your SecurityEngineer role: use the web UI, a password or a certificate"
+	}
 	own := a.vaultsWithRoles(a.Caller)
 	if len(own) == 0 || t.Action.HasVaultScope() && (t.Resource.IsAnyVault() || slices.Contains(own, t.Resource.Vault())) {
 		return ""

@@ -36,6 +36,9 @@ type SSOProvider struct {
 	DeviceCodeForEngineers bool                   `protobuf:"varint,8,opt,name=device_code_for_engineers,json=deviceCodeForEngineers,proto3" json:"device_code_for_engineers,omitempty"` // also allow device code logins for SecurityEngineers
 	DeviceClientId         string                 `protobuf:"bytes,9,opt,name=device_client_id,json=deviceClientId,proto3" json:"device_client_id,omitempty"`                            // a separate OAuth client for device code logins; implies device_code
 	Warning                string                 `protobuf:"bytes,10,opt,name=warning,proto3" json:"warning,omitempty"`                                                                 // output of PutProvider only: a problem that leaves the settings usable
+	Scopes                 []string               `protobuf:"bytes,11,rep,name=scopes,proto3" json:"scopes,omitempty"`                                                                   // OAuth scopes to request in addition to openid; at most 16
+	GroupsClaim            string                 `protobuf:"bytes,12,opt,name=groups_claim,json=groupsClaim,proto3" json:"groups_claim,omitempty"`                                      // the ID token's claim that lists the user's groups; if empty, logins have none
+	Admit                  []string               `protobuf:"bytes,13,rep,name=admit,proto3" json:"admit,omitempty"`                                                                     // at most 256 groups whose members get a user without roles at their first login
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -138,6 +141,27 @@ func (x *SSOProvider) GetWarning() string {
 		return x.Warning
 	}
 	return ""
+}
+
+func (x *SSOProvider) GetScopes() []string {
+	if x != nil {
+		return x.Scopes
+	}
+	return nil
+}
+
+func (x *SSOProvider) GetGroupsClaim() string {
+	if x != nil {
+		return x.GroupsClaim
+	}
+	return ""
+}
+
+func (x *SSOProvider) GetAdmit() []string {
+	if x != nil {
+		return x.Admit
+	}
+	return nil
 }
 
 type PutProviderRequest struct {
@@ -991,7 +1015,7 @@ var File_hizov1_sso_proto protoreflect.FileDescriptor
 
 const file_hizov1_sso_proto_rawDesc = "" +
 	"\n" +
-	"\x10hizov1/sso.proto\x12\ahizo.v1\x1a\x11hizov1/hizo.proto\"\xc0\x02\n" +
+	"\x10hizov1/sso.proto\x12\ahizo.v1\x1a\x11hizov1/hizo.proto\"\x91\x03\n" +
 	"\vSSOProvider\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\tR\bclientId\x12\x0e\n" +
@@ -1005,7 +1029,10 @@ const file_hizov1_sso_proto_rawDesc = "" +
 	"\x19device_code_for_engineers\x18\b \x01(\bR\x16deviceCodeForEngineers\x12(\n" +
 	"\x10device_client_id\x18\t \x01(\tR\x0edeviceClientId\x12\x18\n" +
 	"\awarning\x18\n" +
-	" \x01(\tR\awarning\"\x9d\x01\n" +
+	" \x01(\tR\awarning\x12\x16\n" +
+	"\x06scopes\x18\v \x03(\tR\x06scopes\x12!\n" +
+	"\fgroups_claim\x18\f \x01(\tR\vgroupsClaim\x12\x14\n" +
+	"\x05admit\x18\r \x03(\tR\x05admit\"\x9d\x01\n" +
 	"\x12PutProviderRequest\x120\n" +
 	"\bprovider\x18\x01 \x01(\v2\x14.hizo.v1.SSOProviderR\bprovider\x12#\n" +
 	"\rclient_secret\x18\x02 \x01(\tR\fclientSecret\x120\n" +

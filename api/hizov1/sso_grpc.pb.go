@@ -48,7 +48,7 @@ type SSOServiceClient interface {
 	// ListAccounts lists users with the identity provider accounts that they are bound to.
 	ListAccounts(ctx context.Context, in *ListAccountsRequest, opts ...grpc.CallOption) (*ListAccountsResponse, error)
 	// Unbind disconnects a user from their identity provider account, and revokes the tokens issued
-	// through that account.
+	// through that account. Only a one-time link can bind the account again.
 	Unbind(ctx context.Context, in *UnbindRequest, opts ...grpc.CallOption) (*UnbindResponse, error)
 	// GetSSOStatus reports whether a provider is configured. Like the methods below, it requires no
 	// token.
@@ -187,7 +187,7 @@ type SSOServiceServer interface {
 	// ListAccounts lists users with the identity provider accounts that they are bound to.
 	ListAccounts(context.Context, *ListAccountsRequest) (*ListAccountsResponse, error)
 	// Unbind disconnects a user from their identity provider account, and revokes the tokens issued
-	// through that account.
+	// through that account. Only a one-time link can bind the account again.
 	Unbind(context.Context, *UnbindRequest) (*UnbindResponse, error)
 	// GetSSOStatus reports whether a provider is configured. Like the methods below, it requires no
 	// token.

@@ -198,6 +198,8 @@ func TestKeycloak(t *testing.T) {
 		contains(t, "put", s.put(t, req), "warning: the web UI cannot log in", "unauthorized_client")
 	})
 
+	t.Run("groups", func(t *testing.T) { testKeycloakGroups(t, keycloak) })
+
 	// Keycloak 26.7.3 adds the audience "account" to a service account's tokens. The page on workload
 	// identity says how to turn that off.
 	t.Run("a workload's second audience", func(t *testing.T) {

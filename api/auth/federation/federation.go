@@ -137,7 +137,8 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret, deviceSecret secret.Bytes) (*issuer.Provider, error) {
 	return issuer.NewProvider(issuer.ProviderConfig{
 		URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local,
-		DeviceClientID: p.DeviceClientID, DeviceClientSecret: deviceSecret,
+		DeviceClientID: p.DeviceClientID, DeviceClientSecret: deviceSecret, Scopes: p.Scopes,
+		GroupsClaim: p.GroupsClaim,
 	}, f.fetcher)
 }
 

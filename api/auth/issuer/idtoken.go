@@ -2,6 +2,7 @@ package issuer
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -14,37 +15,54 @@ const (
 	maxSubject    = 255              // size limit in bytes (OpenID Connect Core 1.0, section 2)
 )
 
-// verify verifies an ID token and returns its subject (OpenID Connect Core 1.0, section 3.1.3.7).
-// The nonce argument is empty in the OAuth device flow.
-func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now time.Time) (string, error) {
+// Account is what a verified ID token says about a user.
+type Account struct {
+	Subject string   // identifies the user at the provider
+	Groups  []string // sorted; empty unless ProviderConfig.GroupsClaim is set
+	// Username is the claim preferred_username, or else email. It can be empty. The user may be able
+	// to choose it, so it identifies no one (OpenID Connect Core 1.0, section 5.7).
+	Username string
+}
+
+// verify verifies an ID token (OpenID Connect Core 1.0, section 3.1.3.7). The nonce argument is
+// empty in the OAuth device flow.
+func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now time.Time) (*Account, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	if p.verifier.verifySignature(ctx, t) != nil {
 		p.remote.refresh(ctx, loginWait) // the provider may have reused a key ID for a new key
 		if err := p.verifier.verifySignature(ctx, t); err != nil {
-			return "", err
+			return nil, err
 		}
 	}
 	s := &t.registeredClaims
 	party, named := t.claims["azp"]
 	switch {
 	case s.issuer != p.conf.URL && "https://"+s.issuer != p.conf.URL: // Google may omit the scheme
-		return "", reject(OtherIssuer)
+		return nil, reject(OtherIssuer)
 	case !slices.Contains(s.audience, clientID), (named || len(s.audience) > 1) && party != clientID:
-		return "", reject(OtherAudience)
+		return nil, reject(OtherAudience)
 	case t.claims["nonce"] != nonce:
-		return "", reject(OtherNonce)
+		return nil, reject(OtherNonce)
 	case s.subject == "":
-		return "", reject(NoSubject)
+		return nil, reject(NoSubject)
 	case s.iat.IsZero() || len(s.subject) > maxSubject:
-		return "", reject(Malformed)
+		return nil, reject(Malformed)
 	}
 	if err := p.verifier.checkTimes(s, now); err != nil {
-		return "", err
+		return nil, err
 	}
-	return s.subject, nil
+	var claims map[string]any
+	dec := json.NewDecoder(bytes.NewReader(t.jws.UnsafePayloadWithoutVerification())) // verified above
+	if dec.UseNumber(); dec.Decode(&claims) != nil {
+		return nil, reject(Malformed)
+	}
+	username, _ := claims["preferred_username"].(string)
+	email, _ := claims["email"].(string)
+	groups, err := readGroups(claims, p.conf.GroupsClaim)
+	return &Account{Subject: s.subject, Groups: groups, Username: cmp.Or(username, email)}, err
 }
 
 // parseIDClaims is like parseClaims, but parses only the claims needed to verify an ID token. Other

@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,6 +30,16 @@ type ProviderConfig struct {
 	// PEM CA certificates for TLS to the provider; if empty, the system roots are used
 	CA    []byte
 	Local bool
+
+	Scopes      []string // OAuth scopes to request in addition to "openid"
+	GroupsClaim string   // the claim that lists the user's groups; empty to ignore groups
+}
+
+const maxScopes = 16
+
+// scope returns the value of the scope parameter (RFC 6749, section 3.3).
+func (c *ProviderConfig) scope() string {
+	return strings.Join(append([]string{"openid"}, c.Scopes...), " ")
 }
 
 // Provider is an OpenID Connect client that authenticates users. It stores no tokens. It repeats a
@@ -70,6 +81,14 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 		if field, id := client[0], client[1]; id == "" || len(id) > MaxAudience || !printable(id) {
 			return nil, configError(field, "is printable text of 1 to %d bytes", MaxAudience)
 		}
+	}
+	invalid := func(s string) bool { return s == "" || len(s) > maxName || !printable(s) }
+	if len(c.Scopes) > maxScopes || slices.ContainsFunc(c.Scopes, invalid) {
+		return nil, configError("scopes", "give at most %d scopes, each of 1 to %d bytes without spaces", maxScopes,
+			maxName)
+	}
+	if c.GroupsClaim != "" && invalid(c.GroupsClaim) {
+		return nil, configError("groups_claim", "is printable text of 1 to %d bytes", maxName)
 	}
 	verifier, err := New(Config{
 		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local,
@@ -125,8 +144,8 @@ func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, er
 // discovery document.
 func (p *Provider) authorizationURL(e endpoints, f CodeFlow) string {
 	query := withChallenge(url.Values{
-		"response_type": {"code"}, "scope": {"openid"}, "client_id": {p.browser.id}, "redirect_uri": {f.RedirectURL},
-		"state": {f.State}, "nonce": {f.Nonce},
+		"response_type": {"code"}, "scope": {p.conf.scope()}, "client_id": {p.browser.id},
+		"redirect_uri": {f.RedirectURL}, "state": {f.State}, "nonce": {f.Nonce},
 	}, f.Verifier).Encode()
 	if strings.Contains(e.Authorization, "?") {
 		return e.Authorization + "&" + query
@@ -141,12 +160,12 @@ func (f CodeFlow) grant(code string) url.Values {
 	}
 }
 
-// Redeem exchanges an authorization code for an ID token, and returns the token's subject, which
-// identifies the user. The now argument is the cluster's current time.
-func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
+// Redeem exchanges an authorization code for an ID token, and returns the account that the token
+// describes. The now argument is the cluster's current time.
+func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (*Account, error) {
 	token, err := p.requestToken(ctx, p.browser, f.grant(code))
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	return p.verify(ctx, token, p.browser.id, f.Nonce, now)
 }
@@ -197,7 +216,7 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 }
 
 func (p *Provider) requestDeviceCode(ctx context.Context, e endpoints, verifier string) (*DeviceCode, error) {
-	form := url.Values{"scope": {"openid"}}
+	form := url.Values{"scope": {p.conf.scope()}}
 	if verifier != "" {
 		form = withChallenge(form, verifier)
 	}
@@ -229,12 +248,12 @@ func (p *Provider) requestDeviceCode(ctx context.Context, e endpoints, verifier 
 }
 
 // PollDevice asks the provider whether the user has approved the login (RFC 8628, section 3.4). On
-// approval, it returns the sub claim of the user's ID token. If the error's reason is Pending,
+// approval, it returns the account in the user's ID token. If the error's reason is Pending,
 // SlowDown or Unavailable, the caller should poll again later.
-func (p *Provider) PollDevice(ctx context.Context, f DeviceFlow, now time.Time) (string, error) {
+func (p *Provider) PollDevice(ctx context.Context, f DeviceFlow, now time.Time) (*Account, error) {
 	token, err := p.requestToken(ctx, p.device, f.grant())
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	return p.verify(ctx, token, p.device.id, "", now)
 }

@@ -65,15 +65,15 @@ type Cluster struct {
 
 // Person is the user whom the provider has authenticated.
 type Person struct {
-	Subject string
+	*issuer.Account
 	Link    []byte // hash of the code in the one-time link that started the login; nil if there was no link
 	Ticket  []byte // hash that identifies this login
 	Expires int64  // when the login's ticket expires, in Unix milliseconds
 }
 
-func (t *ticket) person(subject string) *Person {
+func (t *ticket) person(account *issuer.Account) *Person {
 	hash := sha256.Sum256([]byte("hizo/sso/login/v1/" + t.ID))
-	return &Person{Subject: subject, Link: t.Link, Ticket: hash[:], Expires: t.Expires}
+	return &Person{Account: account, Link: t.Link, Ticket: hash[:], Expires: t.Expires}
 }
 
 // Logins runs login flows and rate-limits their requests to the provider. It is safe for concurrent
@@ -169,11 +169,11 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed string, b
 	case u == nil:
 		return nil, reject(Busy)
 	}
-	subject, err := c.Provider.Redeem(ctx, t.Flow, back.Code, time.UnixMilli(c.Now))
+	account, err := c.Provider.Redeem(ctx, t.Flow, back.Code, time.UnixMilli(c.Now))
 	if err != nil {
 		return nil, err
 	}
-	return t.person(subject), nil
+	return t.person(account), nil
 }
 
 // Device is what the CLI receives when it starts an OAuth device flow. The device code is not
@@ -225,13 +225,13 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	if u == nil {
 		return nil, c.Now + wait, nil
 	}
-	subject, err := c.Provider.PollDevice(ctx, t.Device, time.UnixMilli(c.Now))
+	account, err := c.Provider.PollDevice(ctx, t.Device, time.UnixMilli(c.Now))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	u.inFlight, u.next = false, never
 	switch why, _ := issuer.Reason(err); {
 	case err == nil:
-		return t.person(subject), 0, nil
+		return t.person(account), 0, nil
 	case why == issuer.SlowDown:
 		u.interval += slowDownStep
 	case why != issuer.Pending && why != issuer.Unavailable:

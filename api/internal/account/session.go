@@ -2,6 +2,7 @@ package account
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -30,6 +31,7 @@ func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
 	for grantee := range c.Grantees() {
 		vaultRoles = append(vaultRoles, res.Store.AllVaultRoles(grantee)...)
 	}
+	vaultRoles = slices.DeleteFunc(vaultRoles, func(b fsm.RoleBinding) bool { return res.IsWithheld(c, b) })
 	return &hizov1.WhoAmIResponse{
 		VaultRoles: RolesToProto(vaultRoles), Groups: c.Groups,
 		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000,

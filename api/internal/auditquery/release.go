@@ -83,10 +83,10 @@ func UpstreamOf(detail string) string {
 	return rest[:strings.IndexAny(rest+" ", ":; ")]
 }
 
-// TrimDetail strips the pipeline and upstream prefixes from a detail, and returns the text up to
-// the first ';'.
+// TrimDetail strips the pipeline, group and upstream prefixes from a detail, and returns the text
+// up to the first ';'.
 func TrimDetail(detail string) string {
-	if gate.PipelineFromDetail(detail) != "" {
+	if gate.PipelineFromDetail(detail) != "" || gate.GroupFromDetail(detail) != "" {
 		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
 	}
 	if rest, ok := strings.CutPrefix(detail, DetailThrough+UpstreamOf(detail)); ok {

@@ -246,6 +246,10 @@ func (w *leaseRequest) newLease(
 		return m, gate.ErrSuperseded
 	}
 	l.Login, l.Claims = fsm.LoginScope(token), token.Claims
+	// A lease must not outlast the login that showed the user to be a member of the group.
+	if l.Group = a.RunGroup(); l.Group != "" {
+		l.Expires, l.MaxExpires = min(l.Expires, token.MaxExpires), min(l.MaxExpires, token.MaxExpires)
+	}
 	rand.Read(l.ID[:])
 	l.Username, m.password = lease.NewUser(l.ID)
 	l.MAC, err = a.MAC(l)

@@ -33,8 +33,8 @@ func (s *survey) unreadyPipeline(pipeline string, p *fsm.Pipeline) *attention.It
 }
 
 func (s *survey) isEnabled(principal string) bool {
-	p, _ := name.ParsePrincipal(principal)
-	enabled, _ := s.Enabled(p) // the error is about tampering, which checkNodes reports
+	p, _ := name.ParseGrantee(principal)
+	_, enabled, _ := s.Lookup(p) // the error is about tampering, which checkNodes reports
 	return enabled
 }
 

@@ -54,23 +54,37 @@ func (c *pipelineCheck) newestRuns(
 ) (runs []*checkedRun, _ error) {
 	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), auditquery.ReleaseActions(
 		auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect)
+	if slices.ContainsFunc(c.runners, func(r string) bool { return strings.HasPrefix(r, "group/") }) {
+		query.Principals = append(query.Principals, "user/") // any user can be a member
+	}
+	matches := query.Where
+	query.Where = func(rec fsm.AuditRecord) bool { return c.isOfPipeline(rec) && matches(rec) }
 	seen, budget := map[[2]string]bool{}, auditquery.SearchBudget
 	for rec, err := range auditquery.FindRecords(ctx, c.Store, query,
 		max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
 		if err != nil {
 			return nil, err
 		}
-		if !strings.HasPrefix(rec.Principal, "user/") || gate.PipelineFromDetail(rec.Detail) == c.run.Name {
-			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
-			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
-				seen[key], runs = true, append(runs, run)
-			}
+		run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
+		if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
+			seen[key], runs = true, append(runs, run)
 		}
 		if budget--; budget == 0 || len(runs) == checkedRuns {
 			break
 		}
 	}
 	return runs, nil
+}
+
+// isOfPipeline reports whether a record that newestRuns has found belongs to this pipeline.
+func (c *pipelineCheck) isOfPipeline(rec fsm.AuditRecord) bool {
+	return !strings.HasPrefix(rec.Principal, "user/") ||
+		gate.PipelineFromDetail(rec.Detail) == c.run.Name && (rec.Principal == c.Caller.Name || c.isByRunner(rec))
+}
+
+// isByRunner reports whether a record's principal, or the group that it names, may run the pipeline.
+func (c *pipelineCheck) isByRunner(rec fsm.AuditRecord) bool {
+	return slices.Contains(c.runners, rec.Principal) || slices.Contains(c.runners, gate.GroupFromDetail(rec.Detail))
 }
 
 // explain fills in what a denied request asked for, and why it was denied.
@@ -112,7 +126,7 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 	case len(forbids) > 0:
 		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) +
 			" forbade it: a SecurityEngineer can change that"
-	case !slices.Contains(c.runners, rec.Principal):
+	case !c.isByRunner(rec):
 		run.Why, run.Missing = "this user is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
 	case !has:
 		run.Why, run.Missing = "the pipeline does not have this: check the spelling, or ask a SecurityEngineer to add it", run.Asked

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -30,6 +31,10 @@ const (
 	whyTaken    issuer.Why = "the account is bound to another user"
 	whyLink     issuer.Why = "the link is used, expired, or not for an account"
 	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
+
+	whyNotAdmitted issuer.Why = "the account is in no admitted group"
+	whyNoGroups    issuer.Why = "the identity provider has sent no groups"
+	whyNameTaken   issuer.Why = "the name for the account's new user is taken"
 )
 
 // errSSO returns the error for a failed SSO login.
@@ -42,8 +47,14 @@ func errSSO(r *issuer.Rejection) error {
 		next = "ask a SecurityEngineer to check the client's settings at the provider, and to run `hizo auth sso put`"
 	case sso.Busy:
 		return apierror.RateLimited(5 * time.Second)
-	case whyUnbound, whyLink:
+	case whyUnbound, whyLink, whyNameTaken:
 		next = "ask a SecurityEngineer for a one-time link that binds your account"
+	case whyNotAdmitted:
+		next = "ask to join an admitted group, or ask a SecurityEngineer for a one-time link that binds your account"
+	case whyNoGroups, issuer.BadGroups:
+		next = "ask a SecurityEngineer to check that the provider puts your groups into the ID token, and the flags --groups-claim and --scope of `hizo auth sso put`"
+	case issuer.TooManyGroups:
+		next = fmt.Sprintf("a login has at most %d, and Entra ID sends none above 200; ask the provider's administrator to send fewer, or to assign application roles for `hizo auth sso put --groups-claim roles`", issuer.MaxGroups)
 	case whyEngineer:
 		next = "use the web UI, a password or a certificate, or see `hizo auth sso put --help`"
 	case whyTaken:
@@ -59,7 +70,8 @@ type ssoCall struct {
 	attempt   *gate.Attempt
 	method    string
 	issuer    string
-	engineers bool // whether SecurityEngineers may use this login method
+	engineers bool     // whether cluster-wide SecurityEngineers may use this login method
+	admit     []string // see fsm.SSOProvider.Admit
 }
 
 // GetSSOStatus reports whether single sign-on is configured, for the login page.
@@ -91,7 +103,7 @@ func (s *Service) beginCall(ctx context.Context, method string) (*ssoCall, error
 	}
 	provider, err := s.loadProvider(a.View, p)
 	return &ssoCall{gate: s.gate, attempt: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO ||
-		p.DeviceEngineers, Cluster: sso.Cluster{
+		p.DeviceEngineers, admit: p.Admit, Cluster: sso.Cluster{
 		Provider: provider, Version: p.Changed, Now: a.Now, From: gate.ClientAddr(ctx),
 		Key: func(id string) ([]byte, error) {
 			return a.Keys.MAC(a.Cluster.MACGeneration, "hizo/sso/ticket/v1", []byte(id))
@@ -225,7 +237,8 @@ func (c *ssoCall) fail(ctx context.Context, err error) error {
 	return err
 }
 
-// logIn issues a token for an existing user. It never creates users or grants roles.
+// logIn issues a token with the person's groups. It creates the user of a newly admitted account,
+// but never grants roles.
 func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (*hizov1.LoginResponse, error) {
 	l := &gate.Login{
 		Method: c.method, TTL: ttl, NotAfter: c.Now + maxSSOLogin.Milliseconds(),
@@ -235,17 +248,25 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		// This ID also appears in the audit record that was written when the link was created.
 		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8])
 	}
+	if len(p.Groups) > 0 {
+		l.Claims["claim.groups"] = describeGroups(p.Groups)
+	}
 	var account fsm.SSOAccount
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
 		var why issuer.Why
 		account, why, err = c.resolveAccount(a, p)
 		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User},
 			string(why), errSSO(&issuer.Rejection{Why: why})
+		if l.AdmittedBy = ""; account.IsAdmitted() && account.Changed == 0 { // not stored yet
+			l.AdmittedBy = account.By
+		}
 		return why == "" && err == nil, err
 	}
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
-		token.IssuerEpoch, token.BindingEpoch = c.Version, account.ID
-		token.MAC, err = a.MAC(token)
+		token.IssuerEpoch, token.BindingEpoch, token.Groups = c.Version, account.ID, p.Groups
+		if token.MAC, err = a.MAC(token); err != nil {
+			return nil, err
+		}
 		// The ticket identifies this login attempt. Extend its expiry by a minute, so that a login
 		// approved at the last moment still has time to commit.
 		body := &fsm.SSOLogin{
@@ -253,6 +274,9 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		}
 		if p.Link != nil {
 			body.Account = account
+		} else if l.AdmittedBy != "" {
+			body.Account, body.NewUser.Name = account, account.User
+			body.NewUser.MAC, err = a.MAC(body.NewUser)
 		}
 		return body, err
 	}
@@ -260,7 +284,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 }
 
 // resolveAccount returns the record that maps an identity provider account to a Hizo user. If the
-// login came with a one-time link, it returns a new record for the link's user.
+// login came with a one-time link, it returns a new record for the link's user. For the first login
+// of an admitted account, it returns a new record for a user who does not exist yet.
 func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -275,14 +300,15 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 		if bound && a.User != link.User {
 			return a, whyTaken, nil
 		}
-		a = fsm.SSOAccount{
-			User: link.User, Issuer: c.issuer, Subject: p.Subject, ID: binary.BigEndian.Uint64(p.Ticket), By: link.By,
-		}
-		if a.MAC, err = attempt.MAC(a); err != nil {
+		if a, err = c.newAccount(attempt, p, link.User, link.By); err != nil {
 			return a, "", err
 		}
 	case !bound:
-		return a, whyUnbound, nil
+		return c.admitAccount(attempt, p)
+	case a.IsAdmitted():
+		if _, why := admittingGroup(c.admit, p.Account); why != "" {
+			return a, why, nil
+		}
 	}
 	attempt.DependOn(fsm.ObjUser(a.User))
 	who := name.Principal{Kind: name.KindUser, Name: a.User}
@@ -291,9 +317,39 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 	}
 	// Deny the login if the user is a SecurityEngineer and this login method is not enabled for
 	// that role. This rule is hard-coded, because an attacker who phished a SecurityEngineer could
-	// delete a policy.
+	// delete a policy. A vault's SecurityEngineer can log in, but the gate withholds that role.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err
 	}
 	return a, "", attempt.VerifyMAC(a, a.MAC, fsm.ObjSSOAccount(a.User))
+}
+
+// admitAccount returns a new record for an account that is bound to no user, if one of its groups
+// is admitted.
+func (c *ssoCall) admitAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
+	// With this dependency, the later of two concurrent first logins starts over.
+	user := newUserName(c.issuer, p.Account)
+	index := attempt.Store.Index(fsm.ObjUser(user))
+	attempt.DependOnIndex(fsm.ObjUser(user), index)
+	wasBound := attempt.Store.SSOAccountWasBound(c.issuer, p.Subject)
+	if _, bound := attempt.Store.SSOAccountOf(c.issuer, p.Subject); bound {
+		return c.resolveAccount(attempt, p) // another login has just bound the account
+	}
+	group, why := admittingGroup(c.admit, p.Account)
+	switch {
+	case len(c.admit) == 0 || wasBound:
+		return a, whyUnbound, nil
+	case why != "":
+		return a, why, nil
+	case index != 0:
+		return a, whyNameTaken, nil
+	}
+	a, err = c.newAccount(attempt, p, user, group)
+	return a, "", err
+}
+
+func (c *ssoCall) newAccount(attempt *gate.Attempt, p *sso.Person, user, by string) (a fsm.SSOAccount, err error) {
+	a = fsm.SSOAccount{User: user, Issuer: c.issuer, Subject: p.Subject, ID: binary.BigEndian.Uint64(p.Ticket), By: by}
+	a.MAC, err = attempt.MAC(a)
+	return a, err
 }

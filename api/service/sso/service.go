@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -91,6 +92,14 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		URL: in.GetUrl(), ClientID: in.GetClientId(), CA: in.GetCa(), Local: in.GetAllowLocal(),
 		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers() || in.GetDeviceClientId() != "",
 		DeviceEngineers: in.GetDeviceCodeForEngineers(), DeviceClientID: in.GetDeviceClientId(),
+		GroupsClaim: in.GetGroupsClaim(), Admit: in.GetAdmit(),
+		Scopes: slices.DeleteFunc(slices.Clone(in.GetScopes()), func(s string) bool { return s == "openid" }),
+	}
+	if err := checkAdmit(&p); err != nil {
+		return nil, err
+	}
+	if len(p.Admit) > 0 && !slices.Contains(p.Scopes, "profile") {
+		p.Scopes = append(p.Scopes, "profile") // for the claim from which new users are named
 	}
 	var warning string
 	// The check contacts the provider, so run it only after the caller is authorized.
@@ -116,6 +125,9 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 	}
 	if len(p.CA) > 0 {
 		detail += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(p.CA))
+	}
+	if p.GroupsClaim != "" {
+		detail += fmt.Sprintf(", groups claim %.256q, admits %s", p.GroupsClaim, describeGroups(p.Admit))
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onSSO(policy.IssuerPut), Detail: detail,
@@ -148,7 +160,7 @@ func (s *Service) providerToProto(p fsm.SSOProvider) *hizov1.SSOProvider {
 	return &hizov1.SSOProvider{
 		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode,
 		DeviceCodeForEngineers: p.DeviceEngineers, DeviceClientId: p.DeviceClientID,
-		By: p.By, RedirectUrl: s.redirectURL,
+		By: p.By, RedirectUrl: s.redirectURL, Scopes: p.Scopes, GroupsClaim: p.GroupsClaim, Admit: p.Admit,
 	}
 }
 

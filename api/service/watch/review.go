@@ -111,6 +111,9 @@ func (r *reviewer) attempt(of *fsm.Requester) (*gate.Attempt, error) {
 		r.principal, r.attempts = of.Login.Principal, map[string]*gate.Attempt{}
 	}
 	key := fmt.Sprintf("%q %q %q %q %q", of.Login.Method, of.Login.Binding, of.Login.Claims, of.Pipeline, of.Addr)
+	if len(of.Login.Groups) > 0 {
+		key += fmt.Sprintf(" %q %d", of.Login.Groups, of.Login.MaxExpires)
+	}
 	if a := r.attempts[key]; a != nil {
 		return a, nil
 	}

@@ -84,12 +84,13 @@ func (r *Realm) Client(t testing.TB, client map[string]any) {
 	r.server.Do(t, "POST", r.Admin+"/clients", client)
 }
 
-// User creates a user.
-func (r *Realm) User(t testing.TB, name string) {
+// User creates a user who is a member of the given existing groups, such as "/ml/vision".
+func (r *Realm) User(t testing.TB, name string, groups ...string) {
 	t.Helper()
 	r.server.Do(t, "POST", r.Admin+"/users", map[string]any{
 		"username": name, "enabled": true, "firstName": name, "lastName": name, "email": name + "@example.com",
 		"credentials": []any{map[string]any{"type": "password", "value": keycloakPassword}},
+		"groups":      groups,
 	})
 }
 

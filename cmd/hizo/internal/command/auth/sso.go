@@ -3,6 +3,7 @@ package auth
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -27,12 +28,17 @@ type ssoPutCmd struct {
 	DeviceClientSecretFile string `placeholder:"FILE" help:"File with that client's secret."`
 	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"CA certificate of the provider's server, in PEM (default: the system's trusted CAs)."`
 	AllowLocal             bool   `help:"Allow a provider at a loopback or link-local address."`
+
+	GroupsClaim string   `placeholder:"CLAIM" help:"Claim of the ID token that lists the user's groups, such as groups. Grant access to them as group/NAME."`
+	Admit       []string `sep:"none" placeholder:"GROUP" help:"Create a user without roles at the first login of a member of this group, named as in the claim. Can be repeated."`
+	Scope       []string `placeholder:"SCOPE" help:"Also request these OAuth scopes, such as groups for Okta."`
 }
 
 func (c *ssoPutCmd) Run(s *cli.Session, cl *client.Client) (err error) {
 	in := &hizov1.SSOProvider{
 		Url: c.URL, ClientId: c.ClientID, AllowLocal: c.AllowLocal, DeviceCode: c.DeviceCode,
 		DeviceCodeForEngineers: c.DeviceCodeForEngineers, DeviceClientId: c.DeviceClientID,
+		GroupsClaim: c.GroupsClaim, Admit: c.Admit, Scopes: strings.Fields(strings.Join(c.Scope, " ")),
 	}
 	if c.CA != "" {
 		if in.Ca, err = cli.ReadFile(c.CA, maxKeySet); err != nil {
@@ -67,6 +73,9 @@ func showProvider(s *cli.Session, p *hizov1.SSOProvider, err error) error {
 		{"redirect url", cmp.Or(p.GetRedirectUrl(), "none: the web UI is off")},
 		{"device code", cli.YesNo(p.GetDeviceCode())},
 		{"also for SecurityEngineers", cli.YesNo(p.GetDeviceCodeForEngineers())},
+		{"scopes", strings.Join(append([]string{"openid"}, p.GetScopes()...), " ")},
+		{"groups claim", cli.OrDash(p.GetGroupsClaim())},
+		{"admitted groups", cli.OrDash(strings.Join(p.GetAdmit(), ", "))},
 		{"by", p.GetBy()},
 	}})
 }

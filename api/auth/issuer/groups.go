@@ -1,0 +1,67 @@
+package issuer
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+)
+
+// MaxGroups is the maximum number of groups in an ID token.
+const MaxGroups = 256
+
+// Reasons for rejecting the groups in an ID token.
+const (
+	TooManyGroups Why = "the account is in too many groups"
+	BadGroups     Why = "the groups claim is neither a string nor a list of strings"
+)
+
+// readGroups returns the sorted groups in a claim. A missing claim means no groups, because Keycloak
+// and others omit an empty list. It skips names that name.Group rejects, since nothing can be
+// granted to them.
+func readGroups(claims map[string]any, claim string) ([]string, error) {
+	if claim == "" {
+		return nil, nil
+	}
+	var list []any
+	switch value := findClaim(claims, claim).(type) {
+	case nil:
+		// For a user in more than 200 groups, Entra ID omits the claim, and marks the token in one
+		// of these two ways. Microsoft calls this the groups overage claim.
+		if findClaim(claims, "_claim_names."+claim) != nil || claim == "groups" && claims["hasgroups"] == true {
+			return nil, reject(TooManyGroups)
+		}
+	case []any:
+		list = value
+	default:
+		list = []any{value}
+	}
+	var groups []string
+	for _, element := range list {
+		group, ok := element.(string)
+		if !ok {
+			return nil, reject(BadGroups)
+		}
+		if _, err := name.Group(group); err == nil {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	if groups = slices.Compact(groups); len(groups) > MaxGroups {
+		return nil, reject(TooManyGroups)
+	}
+	return groups, nil
+}
+
+// findClaim returns the value of a claim, or nil. Unless a claim has exactly the given name, dots
+// select the members of nested objects, as in Keycloak's realm_access.roles.
+func findClaim(claims map[string]any, path string) any {
+	if value, ok := claims[path]; ok {
+		return value
+	}
+	first, rest, _ := strings.Cut(path, ".")
+	if inner, ok := claims[first].(map[string]any); ok {
+		return findClaim(inner, rest)
+	}
+	return nil
+}
