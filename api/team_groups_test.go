@@ -307,6 +307,12 @@ func TestGroupsRunPipelinesOnRecord(t *testing.T) {
 		w.allow("group/"+group, false)
 		w.rejected("not allowed to run", w.run(member))
 	}
+
+	// A misspelled group must not look like a successful revocation.
+	w.allow("group//ml/vision", true)
+	w.rejected(hizov1.ReasonNotFound, errorOf(w.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{
+		Vault: "ml", Name: "train", Users: []string{"group/ml/vision"}, Remove: true,
+	})))
 }
 
 // Each way of losing access ends the watches, consumers and leases that were obtained through a group.

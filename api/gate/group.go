@@ -25,10 +25,11 @@ func GroupFromDetail(detail string) string {
 	if pipeline := PipelineFromDetail(detail); pipeline != "" {
 		detail = strings.TrimPrefix(detail, asPipeline+pipeline+" ")
 	}
-	if !strings.HasPrefix(detail, via+"group/") {
+	rest, ok := strings.CutPrefix(detail, via)
+	if !ok || !strings.HasPrefix(rest, "group/") {
 		return ""
 	}
-	group, _ := url.PathUnescape(detail[len(via):strings.IndexAny(detail+":", ":; ")]) // "" if malformed
+	group, _ := url.PathUnescape(rest[:strings.IndexAny(rest+":", ":; ")]) // "" if malformed
 	return group
 }
 

@@ -57,17 +57,22 @@ func (c *pipelineCheck) newestRuns(
 	if slices.ContainsFunc(c.runners, func(r string) bool { return strings.HasPrefix(r, "group/") }) {
 		query.Principals = append(query.Principals, "user/") // any user can be a member
 	}
+	// Skip the users' runs of other pipelines here, so that they do not use up the search budget.
 	matches := query.Where
-	query.Where = func(rec fsm.AuditRecord) bool { return c.isOfPipeline(rec) && matches(rec) }
+	query.Where = func(rec fsm.AuditRecord) bool {
+		return cmp.Or(gate.PipelineFromDetail(rec.Detail), c.run.Name) == c.run.Name && matches(rec)
+	}
 	seen, budget := map[[2]string]bool{}, auditquery.SearchBudget
 	for rec, err := range auditquery.FindRecords(ctx, c.Store, query,
 		max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
 		if err != nil {
 			return nil, err
 		}
-		run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
-		if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
-			seen[key], runs = true, append(runs, run)
+		if c.isOfPipeline(rec) {
+			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
+			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
+				seen[key], runs = true, append(runs, run)
+			}
 		}
 		if budget--; budget == 0 || len(runs) == checkedRuns {
 			break

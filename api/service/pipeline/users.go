@@ -59,6 +59,9 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 					return nil, apierror.NotFound(
 						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
 				}
+				if _, ok := a.Store.PipelineUser(p.Vault, p.Name, u.String()); u.Kind == name.KindGroup && body.Remove && !ok {
+					return nil, apierror.NotFound("%s is not allowed to run %s: see `hizo pipeline show %[2]s`", u, p)
+				}
 				grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
 				if !body.Remove {
 					if grant.MAC, err = a.MAC(grant); err != nil {
