@@ -67,9 +67,9 @@ type SSODelete struct{}
 type SSOUnbind struct{ User string }
 
 // SSOLogin stores the token of a single sign-on login. If the Link field is set, the command first
-// redeems that one-time link, and binds the SSO account in the Account field to the user. If NewUser
-// has a name, the command first creates that user, and binds the account to it. This fails with
-// CodeExists if the user exists, or if the account was ever bound.
+// redeems that one-time link, and binds the SSO account in the Account field to the user. If
+// NewUser has a name, the command first creates that user, and binds the account to it. This fails
+// with CodeExists if the user exists, or if the account was ever bound.
 type SSOLogin struct {
 	Token         Token
 	Ticket        []byte // hash that identifies this login attempt; each hash is accepted only once

@@ -13,8 +13,8 @@ import (
 const via = "via "
 
 // groupEscaper percent-encodes the characters that separate the parts of a detail text. Otherwise a
-// group's name could change how the record is parsed, for example to hide that a value was released.
-// The text "via=" is reserved for the node that has forwarded a record.
+// group's name could change how the record is parsed, for example to hide that a value was
+// released. The text "via=" is reserved for the node that has forwarded a record.
 var groupEscaper = strings.NewReplacer("%", "%25", " ", "%20", ":", "%3A", ";", "%3B", "via=", "via%3D")
 
 func viaGroup(group string) string { return via + groupEscaper.Replace(group) }
@@ -67,7 +67,8 @@ func (a *Attempt) groupFor(t *Subject) string {
 	return ""
 }
 
-// allowsWithGroups reports whether the caller would be allowed a subject with only the given groups.
+// allowsWithGroups reports whether the caller would be allowed a subject with only the given
+// groups.
 func (a *Attempt) allowsWithGroups(t *Subject, groups []string) bool {
 	trial, caller := *a, *a.Caller
 	caller.Groups, trial.Caller, trial.extraReads = groups, &caller, nil

@@ -248,9 +248,10 @@ func InVaults[T any](vaults Vaults, after string, list func(vault, after string)
 // scopeHint explains a denial to a caller whose roles count only in other vaults, or with another
 // login method.
 func (a *Attempt) scopeHint(t *Subject) string {
-	if t.Action.HasVaultScope() && slices.ContainsFunc(a.Store.AllVaultRoles(a.Caller.Name), func(b fsm.RoleBinding) bool {
+	withheld := func(b fsm.RoleBinding) bool {
 		return (t.Resource.IsAnyVault() || b.Vault == t.Resource.Vault()) && a.IsWithheld(a.Caller, b)
-	}) {
+	}
+	if t.Action.HasVaultScope() && slices.ContainsFunc(a.Store.AllVaultRoles(a.Caller.Name), withheld) {
 		return "; a login by device code lacks your SecurityEngineer role: use the web UI, a password or a certificate"
 	}
 	own := a.vaultsWithRoles(a.Caller)

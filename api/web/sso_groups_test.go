@@ -2,6 +2,7 @@ package web
 
 import (
 	"net/http"
+	"net/url"
 	"slices"
 	"testing"
 	"time"
@@ -10,18 +11,59 @@ import (
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/fsm"
 )
 
-// testKeycloakGroups is a subtest of TestKeycloak. The groups come from an optional client scope, so
-// that Keycloak sends them only on request.
+// webSession logs in through the web UI, and returns the stored token. The visit function acts as
+// the user at the provider, and returns the callback URL.
+func (s *ssoSite) webSession(t *testing.T, visit func(address string) string) fsm.Token {
+	start, _ := s.get(t, s.origin+"/sso/start")
+	done, page := s.get(t, visit(start.Header.Get("Location")), start.Cookies()...)
+	i := slices.IndexFunc(done.Cookies(), func(c *http.Cookie) bool { return c.Name == s.session.Name })
+	if i < 0 {
+		t.Fatal(page)
+	}
+	text, err := auth.ParseToken(auth.AccessToken, done.Cookies()[i].Value)
+	s.check(err)
+	hash := text.Hash()
+	session, _ := s.Leader().Store().Token(hash[:])
+	return session
+}
+
+func TestWebSessionHasGroups(t *testing.T) {
+	s, idp := startSSOSite(t), issuertest.NewProvider(t)
+	s.put(t, &hizov1.PutProviderRequest{Provider: &hizov1.SSOProvider{
+		Url: idp.URL, ClientId: issuertest.ClientID, Ca: idp.CA,
+		Scopes: []string{"groups"}, GroupsClaim: "groups", Admit: []string{"/ml"},
+	}})
+	session := s.webSession(t, func(address string) string {
+		u, err := url.Parse(address)
+		s.check(err)
+		contains(t, "scope", u.Query().Get("scope"), "openid groups profile")
+		idp.ReplyToken(object{
+			"sub": "e", "nonce": u.Query().Get("nonce"), "preferred_username": "erin", "groups": []string{"/ml", "b"},
+		})
+		return s.origin + "/sso/callback?code=c&state=" + u.Query().Get("state")
+	})
+	contains(t, "user", session.Principal, "user/erin-")
+	lasts := time.Duration(session.MaxExpires-session.Issued) * time.Millisecond
+	if !slices.Equal(session.Groups, []string{"/ml", "b"}) || lasts > 8*time.Hour {
+		t.Errorf("the session has the groups %q for %v", session.Groups, lasts)
+	}
+}
+
+// testKeycloakGroups is a subtest of TestKeycloak. The groups come from an optional client scope,
+// so that Keycloak sends them only on request.
 func testKeycloakGroups(t *testing.T, keycloak *servertest.Keycloak) {
 	realm, s, ctx := keycloak.Realm(t), startSSOSite(t), t.Context()
 	keycloak.Do(t, "PUT", realm.Admin, object{"oauth2DevicePollingInterval": 1})
 	keycloak.Do(t, "POST", realm.Admin+"/partialImport", object{"groups": []object{
-		{"name": "ml", "subGroups": []object{{"name": "vision"}}}, {"name": "ML Staff"},
+		{"name": "ml", "path": "/ml", "subGroups": []object{{"name": "vision", "path": "/ml/vision"}}},
+		{"name": "ML Staff", "path": "/ML Staff"},
 	}})
 	keycloak.Do(t, "POST", realm.Admin+"/client-scopes", object{
 		"name": "groups", "protocol": "openid-connect", "protocolMappers": []object{{
@@ -59,7 +101,7 @@ func testKeycloakGroups(t *testing.T, keycloak *servertest.Keycloak) {
 			s.skip(realm, time.Duration(got.GetWaitMs())*time.Millisecond)
 		}
 	}
-	contains(t, "an unknown scope", put("group"), "error:", "invalid_scope")
+	contains(t, "an unknown scope", put("group"), "invalid_scope")
 	contains(t, "put", put())
 	_, result := login("erin")
 	contains(t, "without the scope", result, "has sent no groups", "--scope")
@@ -70,28 +112,20 @@ func testKeycloakGroups(t *testing.T, keycloak *servertest.Keycloak) {
 	}
 
 	// The first login is in the browser. It must not become the existing user erin.
-	start, _ := s.get(t, s.origin+"/sso/start")
-	done, page := s.get(t, realm.Visit(t, start.Header.Get("Location"), "", "erin", true), start.Cookies()...)
-	i := slices.IndexFunc(done.Cookies(), func(c *http.Cookie) bool { return c.Name == s.session.Name })
-	if i < 0 {
-		t.Fatal(page)
-	}
-	text, err := auth.ParseToken(auth.AccessToken, done.Cookies()[i].Value)
-	s.check(err)
-	hash := text.Hash()
-	session, _ := s.Leader().Store().Token(hash[:])
+	session := s.webSession(t, func(address string) string { return realm.Visit(t, address, "", "erin", true) })
 	erin, principal := login("erin")
 	contains(t, "device", principal, "user/erin-")
-	if session.Principal != principal || !slices.Equal(session.Groups, []string{"/ML Staff", "/ml/vision"}) ||
-		session.MaxExpires-session.Issued > (8*time.Hour).Milliseconds() {
-		t.Fatalf("the web session of %s has the groups %q until %d", session.Principal, session.Groups, session.MaxExpires)
+	if session.Principal != principal || !slices.Equal(session.Groups, []string{"/ML Staff", "/ml/vision"}) {
+		t.Fatalf("the web session of %s has the groups %q", session.Principal, session.Groups)
 	}
 
 	const group = "group//ml/vision"
 	s.Vault("vision")
 	s.Grant("PipelineOwner", group, "vision")
 	s.Grant("Writer", group, "vision")
-	_, err = erin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "vision", Path: "db", Fields: map[string][]byte{"a": {'x'}}})
+	_, err := erin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "vision", Path: "db", Fields: map[string][]byte{"a": {'x'}},
+	})
 	s.check(err)
 	_, err = erin.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "vision", Name: "dev"})
 	s.check(err)

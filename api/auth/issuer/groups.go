@@ -16,9 +16,9 @@ const (
 	BadGroups     Why = "the groups claim is neither a string nor a list of strings"
 )
 
-// readGroups returns the sorted groups in a claim. A missing claim means no groups, because Keycloak
-// and others omit an empty list. It skips names that name.Group rejects, since nothing can be
-// granted to them.
+// readGroups returns the sorted groups in a claim. A missing claim means no groups, because
+// Keycloak and others omit an empty list. It skips names that name.Group rejects, since nothing can
+// be granted to them.
 func readGroups(claims map[string]any, claim string) ([]string, error) {
 	if claim == "" {
 		return nil, nil

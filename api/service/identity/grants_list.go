@@ -217,8 +217,8 @@ func (l *grants) addPipelineUser(g fsm.Grant) {
 
 var plainWord = regexp.MustCompile(`^[\w@/.-]+$`)
 
-// shellWord quotes a principal for a command that the reader will paste into a shell. A group's name
-// can contain any printable character, and the author under review has chosen it.
+// shellWord quotes a principal for a command that the reader will paste into a shell. A group's
+// name can contain any printable character, and the author under review has chosen it.
 func shellWord(s string) string {
 	if plainWord.MatchString(s) {
 		return s

@@ -87,7 +87,8 @@ func (c *pipelineCheck) isOfPipeline(rec fsm.AuditRecord) bool {
 		gate.PipelineFromDetail(rec.Detail) == c.run.Name && (rec.Principal == c.Caller.Name || c.isByRunner(rec))
 }
 
-// isByRunner reports whether a record's principal, or the group that it names, may run the pipeline.
+// isByRunner reports whether a record's principal, or the group that it names, may run the
+// pipeline.
 func (c *pipelineCheck) isByRunner(rec fsm.AuditRecord) bool {
 	return slices.Contains(c.runners, rec.Principal) || slices.Contains(c.runners, gate.GroupFromDetail(rec.Detail))
 }

@@ -59,7 +59,8 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 					return nil, apierror.NotFound(
 						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
 				}
-				if _, ok := a.Store.PipelineUser(p.Vault, p.Name, u.String()); u.Kind == name.KindGroup && body.Remove && !ok {
+				_, allowed := a.Store.PipelineUser(p.Vault, p.Name, u.String())
+				if u.Kind == name.KindGroup && body.Remove && !allowed {
 					return nil, apierror.NotFound("%s is not allowed to run %s: see `hizo pipeline show %[2]s`", u, p)
 				}
 				grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
