@@ -189,6 +189,8 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	hizov1.RegisterUpstreamServiceServer(r, upstream.New(upstream.Config{
 		Gate: g, Limits: limits, Context: ctx, Node: node,
 	}))
-	hizov1.RegisterVaultServiceServer(r, vault.New(vault.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterVaultServiceServer(r, vault.New(vault.Config{
+		Gate: g, Limits: limits, Rotations: c.Rotations, Leases: c.Leases,
+	}))
 	hizov1.RegisterWatchServiceServer(r, s.watch)
 }

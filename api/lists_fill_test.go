@@ -239,7 +239,7 @@ func (f *filler) failedLeases(roles, leases int) {
 	f.apply(roles, func(i int) fsm.Body {
 		return &fsm.LeaseRolePut{Role: fsm.LeaseRole{
 			Vault: "ml", Name: padded(i, name.MaxLease), Revision: idOf(i), Target: "redis", Server: server,
-			AdminVault: "ml", AdminPath: "admin",
+			AdminPath: "admin",
 			Config: fsm.TargetOptions{
 				{Name: "a", Value: padded(0, 8191)}, {Name: "b", Value: padded(0, 8191)},
 			}, DefaultTTL: 1000, MaxTTL: 1000, Limit: fsm.MaxRoleLeases,

@@ -36,7 +36,7 @@ import (
 //	leasedue/TIME ID             index of creating and active leases, by expiry
 //	leasequeue/SERVER 0 TIME ID  index of revoking leases, by database server and time of the next attempt
 //	leasedead/ID                 index of irrevocable leases
-//	leaseof/SCOPE 0 INDEX ID     index of leases by scope (role, principal, pipeline, login or claim), oldest first
+//	leaseof/SCOPE 0 INDEX ID     index of leases by scope, such as a role or a principal, oldest first
 //	leasemark/SCOPE              leaseMark: marks a scope's leases as revoked until LeaseSweep has processed them
 //
 // Each database server has its own revocation queue, so an unreachable server does not delay the
@@ -70,8 +70,7 @@ type LeaseRole struct {
 	// address of the database server, such as "postgresql db.example:5432"
 	Server string
 	Config TargetOptions // settings for the database server
-	// AdminVault and AdminPath locate the secret with the credentials for creating users
-	AdminVault string
+	// AdminPath locates the secret in Vault that has the credentials for creating users
 	AdminPath  string
 	DefaultTTL int64  // milliseconds
 	MaxTTL     int64  // maximum lease lifetime in ms, including renewals
@@ -135,6 +134,8 @@ type Lease struct {
 
 	Login  string  // identifies the login that requested the lease; see LoginScope
 	Claims []Claim // claims of the requesting token, sorted
+	// Upstream is the upstream in Vault through which the lease was requested, or empty.
+	Upstream string
 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
@@ -190,7 +191,27 @@ func (l *Lease) scopes() []string {
 	for _, c := range l.Claims {
 		scopes = append(scopes, leaseScope(LeasesOfClaim, ClaimScope(c)))
 	}
+	if holder := l.HolderVault(); holder != l.Vault {
+		share := ShareName{Vault: l.Vault, With: holder, Kind: ShareLeaseRole, Name: l.Role}
+		if l.Upstream != "" {
+			share.Kind, share.Name = ShareUpstream, l.Upstream
+		}
+		scopes = append(scopes, share.leaseScope())
+	}
 	return scopes
+}
+
+// HolderVault returns the vault of the workload or pipeline that holds the lease. It differs from
+// l.Vault only if the lease was obtained through a share.
+func (l *Lease) HolderVault() string {
+	holder, isWorkload := strings.CutPrefix(l.Principal, "workload/")
+	if !isWorkload {
+		holder = l.Pipeline
+	}
+	if vault, _, ok := strings.Cut(holder, "/"); ok {
+		return vault
+	}
+	return l.Vault
 }
 
 // MACDomain implements MACed.
@@ -200,7 +221,7 @@ func (LeaseRole) MACDomain() string { return "hizo/mac/leaserole/1" }
 // database admin credentials are sent and how they are used.
 func (r LeaseRole) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Name).bytes(r.Revision[:]).text(r.Target).text(r.Server).options(r.Config).
-		text(r.AdminVault).text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
+		text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
 		number(uint64(r.Limit)).text(r.By)
 }
 
@@ -211,7 +232,7 @@ func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 func (l Lease) MACBody() []byte {
 	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).
-		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims)
+		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims).text(l.Upstream)
 }
 
 // ObjLeaseRole returns the database key of a lease role, "leaserole/VAULT/NAME".
@@ -280,6 +301,17 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 	return terms.Role, terms.Leases, ok
 }
 
+// LeaseRolesInUse returns the revisions of a vault's lease roles that are current or still have
+// leases. It reads the roles of all vaults.
+func (s *Store) LeaseRolesInUse(vault string) (roles []LeaseRole) {
+	for _, terms := range listAfter[leaseTerms](s, prefixLeaseTerms, "") {
+		if terms.Role.Vault == vault {
+			roles = append(roles, terms.Role)
+		}
+	}
+	return roles
+}
+
 // Lease returns the lease with the given ID, and whether it exists.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
@@ -295,6 +327,13 @@ func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next
 		prefix = leasesOf(leaseScope(of, name))
 	}
 	return s.pageLeases(prefix, cursor, limit, func(string) bool { return true })
+}
+
+// VaultLeases lists the leases of a vault's roles if `of` is LeasesOfRole. If it is LeasesOfShare,
+// it lists the leases that the vault holds of other vaults' roles. Pagination works as in
+// Store.Leases.
+func (s *Store) VaultLeases(of, vault, cursor string, limit int) (leases []Lease, next string) {
+	return s.pageLeases(prefixLeaseOf+leaseScope(of, vault+"/"), cursor, limit, func(string) bool { return true })
 }
 
 // IrrevocableLeases lists up to limit leases whose database users could not be dropped. Pagination
@@ -419,7 +458,7 @@ func (s *Store) LeaseCounts() LeaseCounts {
 func (r *LeaseRole) wellFormed() bool {
 	if !isSegment(r.Vault) || !isSegment(r.Name) || r.Revision == [16]byte{} || !isSegment(r.Target) ||
 		!isPath(r.Server) ||
-		!isSegment(r.AdminVault) || !isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 ||
+		!isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 ||
 		r.Limit > MaxRoleLeases ||
 		r.DefaultTTL <= 0 || r.MaxTTL < r.DefaultTTL {
 		return false
@@ -432,7 +471,7 @@ func (b *LeaseRolePut) apply(t *tx) outcome {
 	if !role.wellFormed() {
 		return reject(CodeInvalid)
 	}
-	if t.lookup(ObjVault(role.Vault)) == nil || t.lookup(ObjVault(role.AdminVault)) == nil {
+	if t.lookup(ObjVault(role.Vault)) == nil {
 		return reject(CodeNotFound)
 	}
 	if t.lookup(objLeaseTerms(role.Revision)) != nil {
@@ -474,7 +513,7 @@ func (b *LeaseCreate) apply(t *tx) outcome {
 	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) ||
 		!isIdentity(l.Principal) ||
 		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" &&
-		!isPath(l.Login) || l.MaxExpires < l.Expires {
+		!isPath(l.Login) || l.Upstream != "" && !isSegment(l.Upstream) || l.MaxExpires < l.Expires {
 		return reject(CodeInvalid)
 	}
 	if l.Expires <= t.time {

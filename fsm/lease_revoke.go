@@ -14,13 +14,16 @@ import (
 // identified by its kind and a name.
 const (
 	LeasesOfRole      = "role"      // the scope name is the role's VAULT/NAME
-	LeasesOfPrincipal = "principal" // the scope name is workload/NAME or user/NAME
+	LeasesOfPrincipal = "principal" // the scope name is workload/VAULT/NAME or user/NAME
 	LeasesOfPipeline  = "pipeline"  // the scope name is the pipeline's VAULT/NAME
 	// LeasesOfAdmin selects the leases whose database users were created with a given admin secret.
 	// The scope name is that secret's VAULT/PATH. This scope can be revoked but not listed.
 	LeasesOfAdmin = "admin"
 	LeasesOfLogin = "login" // LoginScope returns the scope name
 	LeasesOfClaim = "claim" // ClaimScope returns the scope name
+	// LeasesOfShare selects the leases that one vault holds through another vault's lease role or
+	// upstream. The scope name is WITH/VAULT/KIND/NAME, as in ShareName.
+	LeasesOfShare = "share"
 
 	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME
 )
@@ -193,12 +196,41 @@ func (t *tx) revokeLeasesOfAdmin(vault, path string, version uint32) {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		role := &terms.Role
 		scope := leaseScope(LeasesOfRole, leaseRoleOf(role.Vault, role.Name))
-		if role.AdminVault == vault && role.AdminPath == path && !slices.Contains(scopes, scope) {
+		if role.Vault == vault && role.AdminPath == path && !slices.Contains(scopes, scope) {
 			scopes = append(scopes, scope)
 		}
 	}
 	for _, scope := range scopes {
 		t.markLeases(leaseMark{Scope: scope, Admin: true, Vault: vault, Path: path, Version: version})
+	}
+}
+
+func (n ShareName) leaseScope() string {
+	return leaseScope(LeasesOfShare, n.With+"/"+n.Vault+"/"+n.Kind+"/"+n.Name)
+}
+
+// revokeUnsharedLeases revokes the leases that the vault `with` holds of another vault, unless a
+// share still covers them. It does one seek per role or upstream that has such leases.
+func (t *tx) revokeUnsharedLeases(vault, with string) {
+	if t.lookup(ShareName{Vault: vault, With: with, Kind: ShareVault}.Key()) != nil {
+		return
+	}
+	root := prefixLeaseOf + leaseScope(LeasesOfShare, with+"/"+vault+"/")
+	for from := root; ; {
+		used := ""
+		for key := range t.names(root, from) {
+			used, _, _ = strings.Cut(key[len(root):], "\x00")
+			break
+		}
+		if used == "" {
+			return
+		}
+		n := ShareName{Vault: vault, With: with}
+		if n.Kind, n.Name, _ = strings.Cut(used, "/"); t.lookup(n.Key()) == nil {
+			t.markLeases(leaseMark{Scope: n.leaseScope()})
+			t.accept()
+		}
+		from = root + used + "\x01"
 	}
 }
 
@@ -241,7 +273,7 @@ func (m *leaseMark) covers(f finder, l *Lease) bool {
 		return true
 	}
 	terms := find[leaseTerms](f, objLeaseTerms(l.Revision))
-	return terms != nil && terms.Role.AdminVault == m.Vault && terms.Role.AdminPath == m.Path &&
+	return terms != nil && terms.Role.Vault == m.Vault && terms.Role.AdminPath == m.Path &&
 		l.AdminVersion <= m.Version
 }
 
@@ -253,7 +285,7 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 		names = append(names, prefixLeaseMark+scope)
 	}
 	if terms := find[leaseTerms](t, objLeaseTerms(l.Revision)); terms != nil {
-		admin := leaseMark{Admin: true, Vault: terms.Role.AdminVault, Path: terms.Role.AdminPath, Scope: scopes[0]}
+		admin := leaseMark{Admin: true, Vault: terms.Role.Vault, Path: terms.Role.AdminPath, Scope: scopes[0]}
 		names = append(names, admin.name())
 	}
 	for _, name := range names {

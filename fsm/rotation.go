@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -288,6 +289,9 @@ func (b *RotationSet) apply(t *tx) outcome {
 	}
 	for i, o := range r.Options {
 		if !isSegment(o.Name) || len(o.Value) > MaxRotationOption || i > 0 && r.Options[i-1].Name >= o.Name {
+			return reject(CodeInvalid)
+		}
+		if o.Name == "admin" && o.Value != "" && !strings.HasPrefix(o.Value, r.Vault+"/") {
 			return reject(CodeInvalid)
 		}
 	}
@@ -597,8 +601,13 @@ func (t *tx) retire(r *Rotation) (detail string) {
 	if !r.RevokeIssued {
 		return ""
 	}
-	principals := map[string]bool{}
+	principals, delegated := map[string]bool{}, t.lookup(ObjDelegation(r.Vault)) != nil
 	for _, c := range t.laggingConsumers(r.Vault, r.Path, r.Attempt.Version) {
+		// A team cannot revoke the tokens of users or of other vaults' workloads, which also give
+		// access to other vaults.
+		if delegated && !strings.HasPrefix(c.Principal, "workload/"+r.Vault+"/") {
+			continue
+		}
 		if !principals[c.Principal] {
 			t.revokeTokens(c.Principal)
 		}
@@ -686,7 +695,8 @@ func (b *RotationFail) apply(t *tx) outcome {
 
 func (b *RotationUse) apply(t *tx) outcome {
 	n := len(b.Refs)
-	if t.cmd.Term == 0 || n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
+	if t.cmd.Term == 0 || n == 0 || n > MaxRefs || len(t.cmd.Audits) != n ||
+		slices.ContainsFunc(b.Refs, func(ref Ref) bool { return ref.Vault != b.Vault }) {
 		return reject(CodeInvalid)
 	}
 	name := ObjRotation(b.Vault, b.Path)

@@ -437,7 +437,7 @@ func (b *SecretPurge) apply(t *tx) outcome {
 // database admin credentials.
 func (t *tx) isLeaseAdminSecret(vault, path string) bool {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
-		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
+		if terms.Role.Vault == vault && terms.Role.AdminPath == path {
 			return true
 		}
 	}

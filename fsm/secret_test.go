@@ -26,7 +26,7 @@ func TestPurgeWaitsForAllThatCompareVersions(t *testing.T) {
 
 	role := w.LeaseRole("ml", "other", "rev2", "db1")
 	put := role.Body.(*fsm.LeaseRolePut)
-	put.Role.AdminVault, put.Role.AdminPath = "ml", "a"
+	put.Role.AdminPath = "a"
 	w.ok(role)
 	w.want(fsm.CodeConflict, purge("ml", "a"))
 }

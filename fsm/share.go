@@ -33,7 +33,7 @@ const (
 // MaxShares is the maximum number of shares that one vault gives.
 const MaxShares = 4096
 
-// ShareRemove deletes a share.
+// ShareRemove deletes a share, and revokes the leases that no other share covers.
 type ShareRemove struct{ ShareName }
 
 const (
@@ -113,7 +113,11 @@ func (b *ShareRemove) apply(t *tx) outcome {
 		return reject(CodeInvalid)
 	}
 	t.del(b.indexKey())
-	return t.remove(b.Key(), ObjVaultGrants(b.Vault))
+	out := t.remove(b.Key(), ObjVaultGrants(b.Vault))
+	if out.Code == CodeOK {
+		t.revokeUnsharedLeases(b.Vault, b.With)
+	}
+	return out
 }
 
 // checkShares checks that the shares and their index agree.

@@ -136,9 +136,9 @@ const (
 	// resource: the System to list all roles, or a LeaseRole to show that role
 	LeaseRoleList   Action = "lease.role.list"
 	LeaseRoleDelete Action = "lease.role.delete"
-	// resource: the System or the lease's owner; anyone can list their own leases
+	// resource: the System, a Vault or the lease's owner; anyone can list their own leases
 	LeaseList Action = "lease.list"
-	// resource: the System or the lease's owner; anyone can revoke their own leases
+	// resource: the System, a Vault or the lease's owner; anyone can revoke their own leases
 	LeaseRevoke      Action = "lease.revoke"
 	LeaseFailedList  Action = "lease.failed.list"
 	LeaseFailedRetry Action = "lease.failed.retry"

@@ -12,12 +12,19 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Admin holds the administrator's credentials for the database server of a lease role.
 type Admin struct {
 	Value   target.Value
 	Version uint32
+	allowed outbound.Allowlist // where the credentials can be sent; nowhere in the zero Admin
+}
+
+// restrict returns the context for a call that uses the credentials.
+func (a Admin) restrict(ctx context.Context) context.Context {
+	return outbound.WithAllowlist(ctx, a.allowed)
 }
 
 // Wipe clears the credentials.
@@ -33,18 +40,23 @@ func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.Le
 // admin reads a version of the database administrator's credentials, or the current one if version
 // is 0. They are not cached, so leases keep working when that secret is rotated.
 func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, version uint32, why string) (Admin, error) {
-	where := role.AdminVault + "/" + role.AdminPath
+	allowed, err := t.Allowlist(role.Vault)
+	if err != nil {
+		return Admin{}, err
+	}
+	where := role.Vault + "/" + role.AdminPath
 	values, err := t.Release(ctx,
-		&fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.AdminVault, Path: role.AdminPath, Version: version}}},
+		&fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.Vault, Path: role.AdminPath, Version: version}}},
 		fsm.Audit{Action: ActionAdmin, Resource: where, Decision: fsm.Allowed, Detail: why})
 	if _, rejected := errors.AsType[*cluster.CodeError](err); rejected {
-		return Admin{}, fmt.Errorf("%w: %s: store its fields username and password with `hizo secret put`",
-			ErrAdmin, where)
+		// The holder of a shared lease sees this error, so it must not name the secret.
+		return Admin{}, fmt.Errorf("%w: find its name with `hizo lease role show %s/%s`, and store its fields "+
+			"username and password with `hizo secret put`", ErrAdmin, role.Vault, role.Name)
 	}
 	if err != nil {
 		return Admin{}, err
 	}
-	return Admin{Value: values[0].Value, Version: values[0].Ref.Version}, nil
+	return Admin{Value: values[0].Value, Version: values[0].Ref.Version, allowed: allowed}, nil
 }
 
 // maxEarlierAdmins limits how many earlier versions of an administrator's secret are read for one
@@ -79,7 +91,7 @@ func retryAsOtherAdmins(
 			return false // an outdated password could trigger a lockout
 		}
 		tried = append(tried, name)
-		return call(ctx, userOf(role, l, other)) == nil
+		return call(other.restrict(ctx), userOf(role, l, other)) == nil
 	}
 	for v := current.Version; v > max(1, l.AdminVersion) && current.Version-v < maxEarlierAdmins; v-- {
 		if succeeds(role, v-1) {

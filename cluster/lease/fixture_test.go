@@ -137,7 +137,7 @@ func (w *fixture) role(name, server string) { w.roleOf(name, server, "admin") }
 func (w *fixture) roleOf(name, server, admin string) {
 	w.t.Helper()
 	role := fsm.LeaseRole{
-		Vault: "ml", Name: name, Target: "stub", Server: server, AdminVault: "ml", AdminPath: admin,
+		Vault: "ml", Name: name, Target: "stub", Server: server, AdminPath: admin,
 		DefaultTTL: 3_600_000, MaxTTL: 24 * 3_600_000, Limit: fsm.MaxRoleLeases, By: "user/test",
 	}
 	rand.Read(role.Revision[:])

@@ -92,6 +92,11 @@ func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	return users, nil
 }
 
+// Destinations returns what a role needs in its vault's allowlist; see target.Destinations.
+func (e *Engine) Destinations(kind string, config map[string]string) []string {
+	return target.Destinations(e.cfg.Users[kind], config)
+}
+
 // Check returns an error if config is not valid for the given kind of database server.
 func (e *Engine) Check(kind string, config map[string]string) error {
 	users, err := e.usersOfKind(kind)
@@ -149,7 +154,9 @@ func (e *Engine) Create(
 ) error {
 	user := userOf(role, l, admin)
 	user.Password = password
-	return e.call(ctx, role, func(ctx context.Context, users target.Users) error { return users.Create(ctx, user) })
+	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
+		return users.Create(ctx, user)
+	})
 }
 
 // Renew updates the expiry of the lease's user on the database server. It reads the administrator's
@@ -158,7 +165,7 @@ func (e *Engine) Renew(ctx context.Context, n cluster.Leader, role fsm.LeaseRole
 	t := cluster.NewTerm(n, 0, time.Now)
 	current, unreadable := admin(ctx, t, role, 0, "to renew a user of "+role.Vault+"/"+role.Name)
 	defer current.Wipe()
-	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, current, func(ctx context.Context, users target.Users) error {
 		err := unreadable
 		if err == nil {
 			err = users.Renew(ctx, userOf(role, l, current))
@@ -175,7 +182,7 @@ func (e *Engine) DryRun(ctx context.Context, role fsm.LeaseRole, admin Admin) er
 	user := userOf(role, fsm.Lease{Expires: time.Now().UnixMilli()}, admin)
 	user.Name, user.Password = NewUser(id)
 	defer user.Password.Wipe()
-	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
 		return target.DryRunUser(ctx, users, user)
 	})
 }
@@ -183,7 +190,7 @@ func (e *Engine) DryRun(ctx context.Context, role fsm.LeaseRole, admin Admin) er
 // Drop drops the user of a lease immediately. A request handler calls it if the user was created
 // but the lease could not be committed.
 func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
-	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
 		return users.Drop(ctx, userOf(role, l, admin))
 	})
 }
@@ -191,7 +198,9 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
 // server, so a hung server blocks only a few clients. The wait for a turn and the call itself may
 // each take Config.CreateTimeout. The call is repeated while the server is busy.
-func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.Context, target.Users) error) error {
+func (e *Engine) call(
+	ctx context.Context, role fsm.LeaseRole, admin Admin, do func(context.Context, target.Users) error,
+) error {
 	users, err := e.usersOfKind(role.Target)
 	if err != nil {
 		return err
@@ -219,7 +228,7 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.CreateTimeout)
+	ctx, cancel := context.WithTimeout(admin.restrict(ctx), e.cfg.CreateTimeout)
 	defer cancel()
 	err = do(ctx, users)
 	for errors.Is(err, target.ErrBusy) && cluster.Pause(ctx, mathrand.N(200*time.Millisecond)) {

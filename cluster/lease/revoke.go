@@ -24,6 +24,7 @@ var errTampered = errors.New("the lease or its role was changed outside the clus
 //   - `dispatch` starts a worker for each queue with due leases, so that a server that is down
 //     delays only its own queue.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
+	ctx = Admin{}.restrict(ctx) // a call to a server that does not set its vault's allowlist reaches nothing
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { e.sweep(ctx, t) })
@@ -320,7 +321,7 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	if inOutage {
 		return last
 	}
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.DropTimeout)
+	ctx, cancel := context.WithTimeout(g.admin.restrict(ctx), e.cfg.DropTimeout)
 	defer cancel()
 	if g.err != nil { // the administrator's secret was deleted, but the role may have a new one
 		return retryAsOtherAdmins(ctx, t, g.role, l, g.admin, g.err, g.users.Drop)

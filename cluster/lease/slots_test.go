@@ -13,8 +13,8 @@ func TestServersWithoutCallsAreForgotten(t *testing.T) {
 	e := New(Config{Users: map[string]target.Users{"kind": nil}})
 	for i := range 100 {
 		role := fsm.LeaseRole{Target: "kind", Server: fmt.Sprint("server", i)}
-		err := e.call(t.Context(), role, func(ctx context.Context, _ target.Users) error {
-			err := e.call(ctx, role, func(context.Context, target.Users) error { return nil })
+		err := e.call(t.Context(), role, Admin{}, func(ctx context.Context, _ target.Users) error {
+			err := e.call(ctx, role, Admin{}, func(context.Context, target.Users) error { return nil })
 			if e.slots[role.Server] == nil {
 				t.Error("a server is forgotten during a call")
 			}

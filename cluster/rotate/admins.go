@@ -12,9 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins finds the other rotations and lease roles that use the same servers as this attempt.
-// It returns the names of their administrator secrets, each mapped to a description of its user.
-// The attempt's own administrator secret is omitted.
+// otherAdmins finds the other rotations and lease roles of the attempt's vault that use the same
+// servers. It returns the names of their administrator secrets, each mapped to a description of its
+// user. The attempt's own administrator secret is omitted.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
@@ -29,22 +29,19 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 			admins[admin] = user
 		}
 	}
-	for _, r := range t.Store().Rotations() {
+	for _, r := range t.Store().RotationsAfter(a.Vault, "") {
 		options := r.Options.Map()
 		add(options[target.OptionAdmin], "the rotation of "+r.Vault+"/"+r.Path, r.Target, options)
 	}
-	for _, vault := range t.Store().VaultsAfter("") {
-		for _, role := range t.Store().LeaseRolesAfter(vault.Name, "") {
-			add(role.AdminVault+"/"+role.AdminPath, "the lease role "+role.Vault+"/"+role.Name, role.Target,
-				role.Config.Map())
-		}
+	for _, role := range t.Store().LeaseRolesAfter(a.Vault, "") {
+		add(role.Vault+"/"+role.AdminPath, "the lease role "+role.Vault+"/"+role.Name, role.Target, role.Config.Map())
 	}
 	return admins
 }
 
 // checkNotAdmin rejects an attempt that would change the administrator password of another rotation
-// or lease role. It has to read each administrator secret to learn the account name, and each read
-// adds an audit record.
+// or lease role in its vault. It has to read each administrator secret to learn the account name,
+// and each read adds an audit record.
 func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {

@@ -91,7 +91,7 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 		Result: target.Unchecked, Text: "addresses, privileges and the current value: the target " + r.Target +
 			" has no dry run",
 	}}}
-	err = t.callWithTimeout(ctx, r.Target, "dry-run "+r.Vault+"/"+r.Path, dryRunTimeout, wipe,
+	err = t.callWithTimeout(ctx, r, "dry-run "+r.Vault+"/"+r.Path, dryRunTimeout, wipe,
 		func(ctx context.Context) error {
 			if to, ok := t.cfg.Targets[r.Target].(target.DryRunner); ok {
 				found = to.DryRun(ctx, a)

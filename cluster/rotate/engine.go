@@ -22,6 +22,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Config configures an Engine. Every field but Targets has a default.
@@ -72,13 +73,19 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 	return t.Check(options)
 }
 
+// Destinations returns what a rotation needs in its vault's allowlist; see target.Destinations.
+func (e *Engine) Destinations(kind string, options map[string]string) []string {
+	return target.Destinations(e.cfg.Targets[kind], options)
+}
+
 // RunLeaderTask runs the rotations that are due, until ctx ends.
 func (e *Engine) RunLeaderTask(ctx context.Context, node *cluster.Node, term *cluster.Term) {
 	t := &runner{
 		Engine: e, Term: term, node: node, entries: make(map[string]*entry), finished: make(chan *entry),
 		busy: make(map[string]int), retrying: make(map[string]int),
 	}
-	t.run(ctx)
+	// A call to a target that does not set its vault's allowlist reaches nothing.
+	t.run(outbound.WithAllowlist(ctx, outbound.Allowlist{}))
 }
 
 // runner schedules rotations during one leadership term. One goroutine owns its fields; each worker
@@ -359,15 +366,21 @@ func (c *calls) end(key string) {
 
 // callWithTimeout runs f, a call to a target. It returns shortly after the timeout, even if f
 // ignores its context. The done callback runs once f has actually returned. Calls with the same key
-// never overlap.
+// never overlap. The call reaches only the allowlist of the rotation's vault.
 func (t *runner) callWithTimeout(
-	ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error,
+	ctx context.Context, r *fsm.Rotation, key string, limit time.Duration, done func(), f func(context.Context) error,
 ) error {
+	kind := r.Target
+	allowed, err := t.Allowlist(r.Vault)
+	if err != nil {
+		done()
+		return &target.Error{Kind: kind, Step: "call", Message: err.Error()}
+	}
 	if !t.calls.begin(key) {
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(outbound.WithAllowlist(ctx, allowed), limit)
 	result := make(chan error, 1)
 	go func() {
 		var err error

@@ -11,6 +11,7 @@ import (
 	"github.com/hizo/hizo/cluster/schedule"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const (
@@ -213,7 +214,8 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 		e.reachable = 0
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	allowed, _ := t.Allowlist(r.Vault) // the next retry reports the error
+	ctx, cancel := context.WithTimeout(outbound.WithAllowlist(ctx, allowed), probeTimeout)
 	defer cancel()
 	before, pause := e.reachable, abandonBackoff
 	if e.reachable = to.CountReachable(ctx, r.Options.Map()); e.reachable == 0 {

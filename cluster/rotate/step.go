@@ -158,7 +158,7 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	}
 	secret := r.Vault + "/" + r.Path
 	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
-	err = t.callWithTimeout(ctx, r.Target, secret, limit, wipe, func(ctx context.Context) error {
+	err = t.callWithTimeout(ctx, r, secret, limit, wipe, func(ctx context.Context) error {
 		err := f(kind, ctx, a)
 		// The rotated account is also the administrator account, and this attempt may already have
 		// changed its password. Retry with the new password.

@@ -55,7 +55,10 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 			"the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
 	case errors.As(err, &op) && op.Op == "dial":
 		if proxy, ok := errors.AsType[*outbound.ProxyError](op); ok {
-			return s.Transient(proxy, "%v", op) // for IsProxyFault
+			return s.Transient(proxy, "%v", op) // for IsBlocked
+		}
+		if denied, ok := errors.AsType[*outbound.NotAllowedError](op); ok {
+			return s.Transient(denied, "%v", denied)
 		}
 		return s.Transient(nil, "%v", op)
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -69,10 +72,13 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 var serverUnreachable = regexp.MustCompile(
 	`: (status 50[234]|unknown error (network unreachable|host unreachable|connection \w+|TTL expired));`)
 
-// IsProxyFault reports whether a forward proxy has rejected a connection, or is itself unreachable.
-// The server may then be running, so it must not be skipped as down. err is the error of a dial, or
-// the result of NetworkError.
-func IsProxyFault(err error) bool {
+// IsBlocked reports whether the vault's allowlist or a forward proxy has rejected a connection, or
+// the proxy is unreachable. The server may then be running, so it must not be skipped as down. err
+// is the error of a dial, or the result of NetworkError.
+func IsBlocked(err error) bool {
+	if _, ok := errors.AsType[*outbound.NotAllowedError](err); ok {
+		return true
+	}
 	proxy, ok := errors.AsType[*outbound.ProxyError](err)
 	return ok && !serverUnreachable.MatchString(proxy.Error())
 }

@@ -10,7 +10,7 @@ import (
 
 // Only some responses of a proxy show that the server is down: HTTP status 502 to 504 (RFC 9110,
 // section 15.6), and SOCKS replies 3 to 6 (RFC 1928, section 6).
-func TestIsProxyFault(t *testing.T) {
+func TestIsBlocked(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -28,9 +28,9 @@ func TestIsProxyFault(t *testing.T) {
 			}
 		}()
 		_, err := outbound.Dial(t.Context(), outbound.OtherTLS, "standby.test:1")
-		if err == nil || IsProxyFault(err) != want ||
-			IsProxyFault(Step{}.NetworkError(t.Context(), Address{}, err)) != want {
-			t.Errorf("%s, %q: IsProxyFault must be %t for %v", scheme, response, want, err)
+		if err == nil || IsBlocked(err) != want ||
+			IsBlocked(Step{}.NetworkError(t.Context(), Address{}, err)) != want {
+			t.Errorf("%s, %q: IsBlocked must be %t for %v", scheme, response, want, err)
 		}
 	}
 	for status, want := range map[string]bool{

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -19,22 +20,6 @@ import (
 // that those users cannot: the node itself, link-local addresses, cloud metadata services and the
 // cluster members. Guard blocks these addresses. See outbound.Guarded for DNS rebinding and forward
 // proxies.
-
-// blockedNetworks are blocked unless the node's configuration allows them.
-var blockedNetworks = func() []netip.Prefix {
-	var all []netip.Prefix
-	for _, text := range []string{
-		"0.0.0.0/8", "::/128", // unspecified addresses, which reach the local host on Linux
-		"127.0.0.0/8", "::1/128", // loopback
-		"169.254.0.0/16", "fe80::/10", // link-local: most metadata services
-		"fd00:ec2::/32", "100.100.100.200/32", "192.0.0.192/32", "168.63.129.16/32", // metadata services of AWS, Alibaba, Oracle and Azure
-		"224.0.0.0/4", "ff00::/8", "255.255.255.255/32", // multicast and broadcast
-		"64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", // IPv4 embedded in IPv6 (NAT64, 6to4, Teredo), which can encode any of the above
-	} {
-		all = append(all, netip.MustParsePrefix(text))
-	}
-	return all
-}()
 
 // Guard protects against server-side request forgery (SSRF). The zero Guard blocks the local host,
 // link-local addresses and cloud metadata services.
@@ -56,7 +41,7 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	switch {
 	case slices.ContainsFunc(g.Allow, within):
 		return nil
-	case slices.ContainsFunc(blockedNetworks, within):
+	case outbound.IsLocal(a):
 		return fmt.Errorf("%w: %s is this host, its link or a metadata service", errBlocked, a)
 	}
 	own, err := net.InterfaceAddrs()
@@ -133,6 +118,9 @@ func (a Address) Dial(ctx context.Context) (net.Conn, error) {
 // resolved the host in `address`. The server may send 4 MiB in all, which bounds the rows that a
 // driver collects.
 func (a Address) DialDatabase(ctx context.Context, _, address string) (net.Conn, error) {
+	if !outbound.AllowlistOf(ctx).Unrestricted {
+		address = a.String() // the list may allow only the name
+	}
 	conn, err := outbound.Dial(ctx, a.Route(), address)
 	if err != nil {
 		return nil, err
@@ -154,4 +142,36 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 			"%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
 	}
 	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)
+}
+
+// Destinations returns what a Target or Users needs in a vault's allowlist with the given options:
+// HOST:PORT of each configured server, or command:NAME. The options need not be valid. The result
+// serves to reject a setting early; outbound.Dial enforces the list.
+func Destinations(of any, config map[string]string) []string {
+	if t, ok := of.(interface {
+		Destinations(config map[string]string) []string
+	}); ok {
+		return t.Destinations(config)
+	}
+	return nil
+}
+
+// HostPorts returns HOST:PORT of the valid addresses in the lists.
+func HostPorts(lists ...[]Address) (all []string) {
+	for _, a := range slices.Concat(lists...) {
+		if a.Host != "" && a.Port >= 1 && a.Port <= 65535 {
+			all = append(all, a.String())
+		}
+	}
+	return all
+}
+
+// URLHostPorts returns HOST:PORT of the HTTP and HTTPS URLs. It skips nil and other URLs.
+func URLHostPorts(urls ...*url.URL) (all []string) {
+	for _, u := range urls {
+		if u != nil && u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https") {
+			all = append(all, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPorts[u.Scheme])))
+		}
+	}
+	return all
 }

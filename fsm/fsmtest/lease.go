@@ -16,7 +16,7 @@ func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 		Vault: vault, Name: name, Revision: LeaseID(revision), Target: "postgresql", Server: target, Limit: 1000,
 		Config: fsm.TargetOptions{
 			{Name: "host", Value: target}, {Name: "port", Value: "5432"},
-		}, AdminVault: vault, AdminPath: "admin",
+		}, AdminPath: "admin",
 		DefaultTTL: 3_600_000, MaxTTL: 4 * 3_600_000, By: "user/alice", MAC: []byte("mac"),
 	}})
 }

@@ -110,16 +110,61 @@ func (e *ProxyError) Error() string {
 // selects it. A failure of the proxy is a *net.OpError that wraps a *ProxyError.
 type DialFunc func(ctx context.Context, route Route, address string) (net.Conn, error)
 
-// Dial is the DialFunc that allows all addresses.
+// Dial is the DialFunc that allows all addresses in the context's Allowlist.
 func Dial(ctx context.Context, route Route, address string) (net.Conn, error) {
-	if route = route.For(address); route == Direct {
-		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	return dial(ctx, route, address, nil)
+}
+
+// dial opens a connection that both the context's Allowlist and `guard`, which may be nil, allow.
+func dial(
+	ctx context.Context, route Route, address string, guard func(context.Context, netip.Addr) error,
+) (net.Conn, error) {
+	list := AllowlistOf(ctx)
+	check := func(ctx context.Context, ip netip.Addr) error {
+		if err := list.checkIP(address, ip); err != nil || guard == nil {
+			return err
+		}
+		return guard(ctx, ip)
 	}
-	conn, err := openTunnel(ctx, route, address)
-	if err != nil {
+	unchecked := list.Unrestricted && guard == nil
+	route = route.For(address)
+	fail := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: tunnelAddr{route, address}, Err: cmp.Or(ctx.Err(), err)}
 	}
-	return &tunnel{conn, tunnelAddr{route, address}}, nil
+	switch {
+	case !list.mayAllow(address):
+		return fail(list.lacks(address))
+	case route == Direct && unchecked:
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	case route == Direct:
+		return (&net.Dialer{ControlContext: func(ctx context.Context, _, resolved string, _ syscall.RawConn) error {
+			at, err := netip.ParseAddrPort(resolved)
+			if err != nil {
+				return err
+			}
+			return check(ctx, at.Addr())
+		}}).DialContext(ctx, "tcp", address)
+	}
+	to := address
+	if !list.Unrestricted && !list.hasServer(address) {
+		// Only the IP address is allowed, so the proxy must not resolve the name again.
+		var err error
+		if to, err = list.resolve(ctx, address); err != nil {
+			return fail(err)
+		}
+	}
+	if host, _, _ := net.SplitHostPort(to); !unchecked { // For has parsed the address
+		for _, ip := range lookup(ctx, host) {
+			if err := check(ctx, ip.Unmap()); err != nil {
+				return fail(err)
+			}
+		}
+	}
+	conn, err := openTunnel(ctx, route, to)
+	if err != nil {
+		return fail(err)
+	}
+	return &tunnel{conn, tunnelAddr{route, to}}, nil
 }
 
 // Redial opens another connection to the same server by the same route. remote is the RemoteAddr
@@ -133,38 +178,27 @@ func Redial(ctx context.Context, remote net.Addr) (net.Conn, error) {
 // they dial: a proxy must get the name.
 func KeepName(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 
-// guardLookupTimeout is short, because DNS queries for outside names may hang behind a proxy.
-const guardLookupTimeout = 3 * time.Second
+// lookupTimeout is short, because DNS queries for outside names may hang behind a proxy.
+const lookupTimeout = 3 * time.Second
 
-// Guarded returns a DialFunc that connects only to IP addresses for which check returns nil. It
-// protects against server-side request forgery (SSRF). The proxy's own address is not checked.
+// lookup returns the IP addresses of a host, or none if the lookup fails.
+func lookup(ctx context.Context, host string) []netip.Addr {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	found, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	return found
+}
+
+// Guarded returns a DialFunc like Dial that connects only to IP addresses for which check returns
+// nil. It protects against server-side request forgery (SSRF). The proxy's address is not checked.
 //
 // A direct connection checks the address that it is about to dial, so DNS rebinding has no effect.
 // A proxy resolves the name itself. In that case all addresses that this host finds for the name
 // are checked. A name without any is passed on, because many networks resolve outside names only at
 // the proxy.
 func Guarded(check func(context.Context, netip.Addr) error) DialFunc {
-	direct := &net.Dialer{ControlContext: func(ctx context.Context, _, address string, _ syscall.RawConn) error {
-		at, err := netip.ParseAddrPort(address)
-		if err != nil {
-			return err
-		}
-		return check(ctx, at.Addr())
-	}}
 	return func(ctx context.Context, route Route, address string) (net.Conn, error) {
-		if route.For(address) == Direct {
-			return direct.DialContext(ctx, "tcp", address)
-		}
-		lookup, cancel := context.WithTimeout(ctx, guardLookupTimeout)
-		defer cancel()
-		host, _, _ := net.SplitHostPort(address) // For has parsed it
-		found, _ := net.DefaultResolver.LookupNetIP(lookup, "ip", host)
-		for _, ip := range found {
-			if err := check(ctx, ip.Unmap()); err != nil {
-				return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: tunnelAddr{route, address}, Err: err}
-			}
-		}
-		return Dial(ctx, route, address)
+		return dial(ctx, route, address, check)
 	}
 }
 

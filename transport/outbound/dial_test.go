@@ -185,28 +185,34 @@ func TestProxyErrorsHoldNoSecret(t *testing.T) {
 	}
 }
 
-func TestGuardHoldsBehindProxy(t *testing.T) {
-	blocked, errBlocked := netip.MustParseAddr("169.254.169.254"), errors.New("blocked")
-	dns := listen(t, func(conn net.Conn) { // knows only metadata.example
+// setDNS replaces the resolver with one that knows only the given names, each with one IPv4 address.
+func setDNS(t *testing.T, hosts map[string]string) {
+	dns := listen(t, func(conn net.Conn) {
 		var m dnsmessage.Message
 		query := make([]byte, 512)
 		if n, _ := conn.Read(query); n < 2 || m.Unpack(query[2:n]) != nil {
 			return
 		}
 		m.Response, m.Authoritative, m.Additionals = true, true, nil
-		if q := m.Questions[0]; q.Name.String() == "metadata.example." && q.Type == dnsmessage.TypeA {
+		if q := m.Questions[0]; hosts[q.Name.String()] != "" && q.Type == dnsmessage.TypeA {
 			m.Answers = []dnsmessage.Resource{{
 				Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class},
-				Body:   &dnsmessage.AResource{A: blocked.As4()},
+				Body:   &dnsmessage.AResource{A: netip.MustParseAddr(hosts[q.Name.String()]).As4()},
 			}}
 		}
 		response, _ := m.Pack()
 		_, _ = conn.Write(append([]byte{0, byte(len(response))}, response...))
 	})
-	defer func(old *net.Resolver) { net.DefaultResolver = old }(net.DefaultResolver)
+	old := net.DefaultResolver
+	t.Cleanup(func() { net.DefaultResolver = old })
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 		return net.Dial("tcp", dns)
 	}}
+}
+
+func TestGuardHoldsBehindProxy(t *testing.T) {
+	blocked, errBlocked := netip.MustParseAddr("169.254.169.254"), errors.New("blocked")
+	setDNS(t, map[string]string{"metadata.example.": blocked.String()})
 	proxy, _ := startProxy(t, established, "")
 	setProxies(t, "HTTPS_PROXY", proxy)
 	dial := Guarded(func(_ context.Context, a netip.Addr) error {

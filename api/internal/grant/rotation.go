@@ -1,11 +1,16 @@
 package grant
 
 import (
+	"context"
 	"strings"
+	"time"
 
+	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // CheckRevealable returns a denial unless the caller may reveal the given secrets. It guards the
@@ -32,6 +37,34 @@ func CheckAdminSecret(a *gate.Attempt, kind, admin string) error {
 	vault, path, _ := strings.Cut(admin, "/")
 	return CheckRevealable(a, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})
 }
+
+// ParseAdmin parses the name of the admin secret of a rotation or a lease role in the given vault.
+func ParseAdmin(vault, admin string) (name.Resource, error) {
+	r, err := name.ParseResource(admin)
+	if err == nil && r.Vault != vault {
+		err = apierror.Invalid("admin", "an admin secret is in the vault of its rotation or lease role: "+
+			"store it in %s", vault)
+	}
+	return r, err
+}
+
+// CheckAllowlist returns a denial if the vault is delegated, and its allowlist lacks one of the
+// destinations (see outbound.Allowlist.Check).
+func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinations ...string) error {
+	d, delegated, err := a.FindDelegation(vault)
+	if err != nil || !delegated {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
+	defer cancel()
+	if err := (outbound.Allowlist{Vault: vault, Entries: d.Allow}).Check(ctx, destinations...); err != nil {
+		return gate.Deny("%v", err)
+	}
+	return nil
+}
+
+// LookupTimeout limits the time for all DNS lookups of one check of an allowlist.
+const LookupTimeout = 5 * time.Second
 
 // RetiresUnix returns the time by which a rotation will retire the secret's old value, in Unix
 // seconds. It returns 0 unless the rotation is in its grace period.

@@ -55,7 +55,7 @@ func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 		return apierror.Invalid("lease_role", "the lease role %s/%s creates users of %s: use an upstream of that kind",
 			u.Vault, u.LeaseRole, role.Target)
 	}
-	return CheckAdminSecret(a, role.Target, role.AdminVault+"/"+role.AdminPath)
+	return CheckAdminSecret(a, role.Target, role.Vault+"/"+role.AdminPath)
 }
 
 // UsedFields returns the fields of an upstream's secret that the credential proxy receives. It

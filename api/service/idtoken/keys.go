@@ -78,18 +78,24 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 		return nil, apierror.Invalid("url",
 			"write the URL as https://HOST or https://HOST/PATH, without a slash at the end")
 	}
-	detail, publisher := iss, ""
+	detail, publisher, vault := iss, "", ""
 	if req.GetPublisher() != "" {
 		w, err := request.ParseWorkload(strings.TrimPrefix(req.GetPublisher(), "workload/"))
 		if err != nil {
 			return nil, err
 		}
-		publisher = w.String()
+		publisher, vault = w.String(), w.Vault()
 		detail += ", published by " + publisher
 	}
 	return s.updateProvider(ctx, &gate.Call{
 		Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail),
 	}, true, func(a *gate.Attempt, p *fsm.IDProvider) error {
+		// A team could log in as the publisher, and activate a key that no verifier knows.
+		if _, delegated, err := a.FindDelegation(vault); err != nil {
+			return err
+		} else if delegated {
+			return apierror.Invalid("publisher", "vault %s is delegated: name a workload of a vault that is not", vault)
+		}
 		switch p.Publisher = publisher; p.URL {
 		case iss:
 			return nil
@@ -103,9 +109,22 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 	})
 }
 
-// GetIDProvider describes the provider and its keys.
+// GetIDProvider describes the provider and its keys. Callers whose roles count only in some vaults
+// do not see the publisher, which is in another vault.
 func (s *Service) GetIDProvider(ctx context.Context, _ *hizov1.GetIDProviderRequest) (*hizov1.IDProvider, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}, loadProvider)
+	call := &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}
+	call.Subjects[0].Resource = policy.AnyVault()
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.IDProvider, error) {
+		out, err := loadProvider(res)
+		if err != nil {
+			return nil, err
+		}
+		vaults, err := res.Vaults(policy.IssuerGet, "")
+		if !vaults.Has("") {
+			out.Publisher = ""
+		}
+		return out, err
+	})
 }
 
 // DeleteIDProvider disables ID tokens.

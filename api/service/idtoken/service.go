@@ -22,6 +22,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Config holds the dependencies of a Service.
@@ -86,6 +87,9 @@ func (s *Service) SetIDAudience(
 				return have.Name == audience
 			})
 			if !req.GetRemove() {
+				if err := grant.CheckAllowlist(ctx, attempt, p.Vault, outbound.Audience+audience); err != nil {
+					return nil, err
+				}
 				a.Audiences = append(a.Audiences, fsm.IDAudience{Name: audience, Seconds: uint32(ttl)})
 			} else if len(a.Audiences) == before {
 				return nil, apierror.NotFound("the pipeline %s has no audience %s: see `hizo pipeline show %[1]s`", p,
@@ -130,6 +134,9 @@ func (s *Service) IssueIDToken(
 			if i < 0 {
 				return nil, gate.Deny("the pipeline does not have this audience: ask a SecurityEngineer for `hizo auth id-token allow %s AUDIENCE`", run.Name)
 			}
+			if err := grant.CheckAllowlist(ctx, attempt, run.Pipeline.Vault, outbound.Audience+audience); err != nil {
+				return nil, err
+			}
 			ttl = allowed.Audiences[i].Seconds
 			if iss, key, err = grant.SigningKey(attempt); err != nil {
 				return nil, err
@@ -140,6 +147,7 @@ func (s *Service) IssueIDToken(
 	if err != nil {
 		return nil, err
 	}
+	// No name contains a colon, so the subject identifies one pipeline and one principal.
 	token, err := idtoken.Sign(res.Keys, key, idtoken.Claims{
 		Issuer: iss, Subject: "pipeline:" + run.Name + ":" + res.Caller.Name, Audience: audience,
 		IssuedAt: res.Now / 1000, Expires: res.Now/1000 + int64(ttl),

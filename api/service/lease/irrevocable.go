@@ -6,6 +6,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -15,7 +16,9 @@ func (s *Service) ListFailed(
 	ctx context.Context, req *hizov1.ListFailedLeasesRequest,
 ) (*hizov1.ListLeasesResponse, error) {
 	return s.list(ctx, gate.OnSystem(policy.LeaseFailedList), req.GetAfter(), req.GetLimit(),
-		(*fsm.Store).IrrevocableLeases)
+		func(res *gate.Result) (leaseList, error) {
+			return request.IterateIndex(req.GetAfter(), res.Store.IrrevocableLeases), nil
+		})
 }
 
 // RetryFailed retries the revocation of irrevocable leases.

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"strings"
 
@@ -23,7 +24,8 @@ type leaseSelection struct {
 }
 
 // selectLeases parses the lease selector: a lease role, a pipeline, an identity or a claim. Callers
-// need no privileges to select their own leases.
+// need no privileges to select their own leases. A user and a claim belong to no vault, so only
+// cluster-wide roles count for them.
 func selectLeases(action policy.Action, role, pipeline, identity, claim string) (leaseSelection, error) {
 	given := 0
 	for _, v := range []string{role, pipeline, identity, claim} {
@@ -42,12 +44,14 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 			return sel, err
 		}
 		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfRole, role, role, "leases of the role"
+		sel.subject.Resource = policy.Vault(name.VaultOf(role))
 	case pipeline != "":
 		if _, err := name.ParseResource(pipeline); err != nil {
 			return sel, err
 		}
 		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfPipeline, pipeline, pipeline,
 			"leases of the pipeline"
+		sel.subject.Resource = policy.Vault(name.VaultOf(pipeline))
 	case claim != "":
 		key, value, ok := strings.Cut(claim, "=")
 		if !ok || key == "" {
@@ -65,21 +69,59 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 	return sel, nil
 }
 
-// List lists all leases, or those of one role, pipeline, identity or claim.
+// List lists the leases of the caller's vaults, or those of one role, pipeline, identity or claim.
 func (s *Service) List(ctx context.Context, req *hizov1.ListLeasesRequest) (*hizov1.ListLeasesResponse, error) {
 	sel, err := selectLeases(policy.LeaseList, req.GetRole(), req.GetPipeline(), req.GetIdentity(), req.GetClaim())
 	if err != nil {
 		return nil, err
 	}
-	return s.list(ctx, sel.subject, req.GetAfter(), req.GetLimit(),
-		func(store *fsm.Store, after string, limit int) ([]fsm.Lease, string) {
-			return store.Leases(sel.of, sel.name, after, limit)
-		})
+	if sel.of == "" {
+		sel.subject = gate.OnVault(policy.LeaseList, "")
+	}
+	after := req.GetAfter()
+	return s.list(ctx, sel.subject, after, req.GetLimit(), func(res *gate.Result) (leaseList, error) {
+		if sel.of == "" {
+			if vaults, err := res.Vaults(policy.LeaseList, ""); err != nil || !vaults.Has("") {
+				return leasesInVaults(res.Store, vaults, after), err
+			}
+		}
+		return request.IterateIndex(after, func(after string, limit int) ([]fsm.Lease, string) {
+			return res.Store.Leases(sel.of, sel.name, after, limit)
+		}), nil
+	})
+}
+
+// leaseList yields leases with their cursors.
+type leaseList = iter.Seq2[string, fsm.Lease]
+
+// leasesInVaults yields the leases of the vaults' roles, and those that the vaults hold through
+// shares. A cursor is VAULT/INDEX:POSITION, without a position after the last lease of an index.
+func leasesInVaults(store *fsm.Store, vaults gate.Vaults, after string) leaseList {
+	last, position, _ := strings.Cut(after, ":")
+	return func(yield func(string, fsm.Lease) bool) {
+		for _, vault := range vaults {
+			for _, of := range []string{fsm.LeasesOfRole, fsm.LeasesOfShare} { // in sorted order
+				index, from := vault+"/"+of, ""
+				if index < last || index == last && position == "" {
+					continue
+				} else if index == last {
+					from = position
+				}
+				for cursor, l := range request.IterateIndex(from, func(after string, limit int) ([]fsm.Lease, string) {
+					return store.VaultLeases(of, vault, after, limit)
+				}) {
+					duplicate := of == fsm.LeasesOfShare && vaults.Has(l.Vault)
+					if !duplicate && !yield(index+":"+cursor, l) {
+						return
+					}
+				}
+			}
+		}
+	}
 }
 
 func (s *Service) list(
-	ctx context.Context, t gate.Subject, after string, limit uint32,
-	read func(*fsm.Store, string, int) ([]fsm.Lease, string),
+	ctx context.Context, t gate.Subject, after string, limit uint32, read func(*gate.Result) (leaseList, error),
 ) (*hizov1.ListLeasesResponse, error) {
 	n, err := s.limits.PageSize(limit)
 	if err != nil {
@@ -90,34 +132,63 @@ func (s *Service) list(
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
 		func(res *gate.Result) (*hizov1.ListLeasesResponse, error) {
-			leases := request.IterateIndex(after, func(after string, limit int) ([]fsm.Lease, string) {
-				return read(res.Store, after, limit)
-			})
+			leases, err := read(res)
+			if err != nil {
+				return nil, err
+			}
 			items, next := request.FillPage(s.limits.NewPage(n), leases, leaseToProto)
 			return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
 		})
 }
 
-// onLease sets the call's authorization subject: the given action on the lease's owner. If the
-// lease does not exist, the caller counts as the owner, and so gets NOT_FOUND instead of
-// PERMISSION_DENIED.
-func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
-	t, of := gate.OnSystem(action), ""
-	if l, ok := a.Store.Lease(id); ok {
-		p, err := name.ParsePrincipal(l.Principal)
-		if err != nil {
-			return err
-		}
-		t, of = gate.OnIdentity(action, p), " of "+l.Vault+"/"+l.Role
-		a.Entitled = p == a.Caller.Principal
-		// The lease does not exist, so treat the caller as its owner. A SecurityEngineer is already
-		// authorized for all leases.
-	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
-		t = gate.OnIdentity(action, a.Caller.Principal)
+// findLease returns a lease, and whether it exists and the caller can see it. A lease is visible to
+// its owner, and to those who can list the leases of its role's vault or of its holder's vault. To
+// all other callers, it must look as if it did not exist.
+func findLease(a *gate.Attempt, id [16]byte) (l fsm.Lease, visible bool, _ error) {
+	l, exists := a.Store.Lease(id)
+	if exists && l.Principal == a.Caller.Name {
+		return l, true, nil
 	}
-	t.Detail = "lease " + fsm.LeaseText(id) + of
+	vaults, err := a.Vaults(policy.LeaseList)
+	return l, exists && (vaults.Has(l.Vault) || vaults.Has(l.HolderVault())), err
+}
+
+// onMissingLease returns the subject for a lease that the caller cannot see. The caller counts as
+// its owner, and so gets NOT_FOUND instead of PERMISSION_DENIED.
+func onMissingLease(a *gate.Attempt, action policy.Action, id [16]byte) gate.Subject {
+	t := gate.OnIdentity(action, a.Caller.Principal)
+	if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
+		t = gate.OnSystem(action) // exempt from the rate limit for actions that need no permission
+	}
+	t.Detail = "lease " + fsm.LeaseText(id)
+	return t
+}
+
+// onLease sets the call's authorization subject to an action on a lease, and reports whether the
+// lease is visible (see findLease). If it is not, the call must fail with noSuchLease.
+func onLease(a *gate.Attempt, action policy.Action, id [16]byte) (visible bool, _ error) {
+	l, visible, err := findLease(a, id)
+	if err != nil || !visible {
+		a.Subjects = []gate.Subject{onMissingLease(a, action, id)}
+		return false, err
+	}
+	owner, err := name.ParsePrincipal(l.Principal)
+	if err != nil {
+		return false, err
+	}
+	t := gate.OnIdentity(action, owner)
+	t.Detail = "lease " + fsm.LeaseText(id) + " of " + l.Vault + "/" + l.Role
+	if a.Entitled = owner == a.Caller.Principal; !a.Entitled {
+		vaults, err := a.Vaults(action)
+		if err != nil {
+			return false, err
+		}
+		if t.Resource = policy.Vault(l.Vault); !vaults.Has(l.Vault) {
+			t.Resource = policy.Vault(l.HolderVault())
+		}
+	}
 	a.Subjects = []gate.Subject{t}
-	return nil
+	return true, nil
 }
 
 // Get returns one lease.
@@ -126,11 +197,15 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1
 	if err != nil {
 		return nil, err
 	}
+	var visible bool
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Prepare: func(a *gate.Attempt) error { return onLease(a, policy.LeaseList, id) },
+		Prepare: func(a *gate.Attempt) (err error) {
+			visible, err = onLease(a, policy.LeaseList, id)
+			return err
+		},
 	}, func(res *gate.Result) (*hizov1.Lease, error) {
 		l, ok := res.Store.Lease(id)
-		if !ok {
+		if !ok || !visible {
 			return nil, noSuchLease(req.GetId())
 		}
 		return leaseToProto(l), nil

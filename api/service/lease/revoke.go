@@ -29,7 +29,17 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		if body.ID, err = parseLeaseID(req.GetId()); err != nil {
 			return nil, err
 		}
-		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }
+		var visible bool
+		c.Prepare = func(a *gate.Attempt) (err error) {
+			visible, err = onLease(a, policy.LeaseRevoke, body.ID)
+			return err
+		}
+		c.Body = func(*gate.Attempt) (fsm.Body, error) {
+			if !visible {
+				return nil, noSuchLease(req.GetId())
+			}
+			return body, nil
+		}
 	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
 		// Put the claim in Reason, because the audit log stores that field encrypted.

@@ -39,7 +39,7 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	if err != nil {
 		return nil, err
 	}
-	admin, err := name.ParseResource(req.GetAdmin())
+	admin, err := grant.ParseAdmin(req.GetVault(), req.GetAdmin())
 	if err != nil {
 		return nil, err
 	}
@@ -59,13 +59,15 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 			if err := grant.CheckAdminSecret(a, role.Target, admin.String()); err != nil {
 				return nil, err
 			}
+			needed := s.engine.Destinations(role.Target, req.GetConfig())
+			if err := grant.CheckAllowlist(ctx, a, role.Vault, needed...); err != nil {
+				return nil, err
+			}
 			if err := checked(); err != nil {
 				return nil, apierror.Invalid("config", "%v", err)
 			}
-			for _, vault := range []string{role.Vault, role.AdminVault} {
-				if _, err := a.FindVault(vault); err != nil {
-					return nil, err
-				}
+			if _, err := a.FindVault(role.Vault); err != nil {
+				return nil, err
 			}
 			if !tested && !a.IsRetry() {
 				var err error
@@ -133,8 +135,8 @@ func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.L
 	}
 	role := fsm.LeaseRole{
 		Vault: req.GetVault(), Name: req.GetName(), Target: req.GetKind(),
-		Config:     fsm.NewTargetOptions(req.GetConfig()),
-		AdminVault: admin.Vault, AdminPath: admin.Path, DefaultTTL: ttl * 1000, MaxTTL: longest * 1000, Limit: limit,
+		Config:    fsm.NewTargetOptions(req.GetConfig()),
+		AdminPath: admin.Path, DefaultTTL: ttl * 1000, MaxTTL: longest * 1000, Limit: limit,
 	}
 	size := 0
 	for _, o := range role.Config {
@@ -168,7 +170,7 @@ func leaseRoleToProto(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 	_, leases, _ := store.LeaseTerms(r.Revision)
 	return &hizov1.LeaseRole{
 		Vault: r.Vault, Name: r.Name, Kind: r.Target, Config: r.Config.Map(),
-		Admin: r.AdminVault + "/" + r.AdminPath, TtlSeconds: r.DefaultTTL / 1000, MaxTtlSeconds: r.MaxTTL / 1000,
+		Admin: r.Vault + "/" + r.AdminPath, TtlSeconds: r.DefaultTTL / 1000, MaxTtlSeconds: r.MaxTTL / 1000,
 		Limit: r.Limit, By: r.By, ChangedUnix: r.Created / 1000, Leases: leases,
 	}
 }

@@ -119,13 +119,13 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 			return nil, err
 		}
 	}
-	leave, err := s.issuing.enter(ctx, t.Name)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
+	var leave func() // ends the call's turn in the role's queue
 	m := &pendingLease{}
-	defer func() { m.wipe() }()
+	defer func() {
+		if m.wipe(); leave != nil {
+			leave()
+		}
+	}()
 	if _, err := s.gate.Do(ctx, &gate.Call{
 		NoReplay: true, Prepare: leaseReq.prepare, Mutation: req, Reason: req.GetExecution(),
 		Detail: auditquery.DetailCreatingUser,
@@ -136,6 +136,11 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 			}
 			m.wipe()
 			var err error
+			if leave == nil { // only authorized calls take a turn, so that others cannot block the role
+				if leave, err = s.issuing.enter(ctx, t.Name); err != nil {
+					return nil, err
+				}
+			}
 			if m, err = leaseReq.newLease(ctx, a, req); err != nil {
 				return nil, err
 			}
@@ -241,6 +246,9 @@ func (w *leaseRequest) newLease(
 		Principal: a.Caller.Name, Pipeline: w.pipeline,
 		Issued: a.Now, Expires: a.Now + ttl, MaxExpires: a.Now + m.role.MaxTTL, AdminVersion: m.admin.Version,
 	}
+	if l.Upstream = req.GetUpstream(); l.Upstream != "" && req.GetCheck() {
+		l.Pipeline = "" // a check is authorized by a role, whatever pipeline the request names
+	}
 	token, ok := a.Store.Token(a.Caller.TokenHash[:])
 	if !ok {
 		return m, gate.ErrSuperseded
@@ -342,12 +350,14 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 		return nil, err
 	}
 	var upstream *grant.UpstreamUse
+	var visible bool
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, ForLeaseHolders: true,
 		Prepare: func(a *gate.Attempt) error {
-			l, ok := a.Store.Lease(id)
-			if !ok {
-				return onLease(a, policy.LeaseList, id)
+			var l fsm.Lease
+			if l, visible, err = findLease(a, id); err != nil || !visible {
+				a.Subjects = []gate.Subject{onMissingLease(a, policy.LeaseList, id)}
+				return err
 			}
 			if req.GetUpstream() != "" {
 				if upstream, err = grant.UseUpstream(l.Vault, req.GetUpstream(), false); err != nil {
@@ -364,7 +374,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 		},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			have, ok := a.Store.Lease(id)
-			if !ok {
+			if !ok || !visible {
 				return nil, noSuchLease(req.GetId())
 			}
 			if have.Principal != a.Caller.Name {

@@ -33,6 +33,8 @@ import (
 type Engine interface {
 	// Check validates the options of a rotation target.
 	Check(kind string, options map[string]string) error
+	// Destinations returns what a rotation needs in its vault's allowlist.
+	Destinations(kind string, options map[string]string) []string
 	// Complete returns the options of r, with the target's defaults filled in.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
 	// HoldsOneValue returns the value for r.OneValue.
@@ -98,7 +100,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
 		// The rotation will use the admin credential. That requires its own permission, and is
 		// audited separately.
-		where, err := name.ParseResource(admin)
+		where, err := grant.ParseAdmin(req.GetVault(), admin)
 		if err != nil {
 			return nil, err
 		}
@@ -117,6 +119,13 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 					req.GetVault())
 			}
 			if err := grant.CheckRevealable(a, req.GetTarget(), subjects...); err != nil {
+				return nil, err
+			}
+			if s.engine == nil {
+				return nil, errNoTargets()
+			}
+			needed := s.engine.Destinations(req.GetTarget(), req.GetOptions())
+			if err := grant.CheckAllowlist(ctx, a, req.GetVault(), needed...); err != nil {
 				return nil, err
 			}
 			r, err := checked()
@@ -205,9 +214,6 @@ func rotationSize(r *fsm.Rotation) int {
 // parseRotation validates a request, and fills in the default options.
 func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*parsedRotation, error) {
 	fail := func(err error) (*parsedRotation, error) { return nil, err }
-	if s.engine == nil {
-		return fail(errNoTargets())
-	}
 	if req.GetEverySeconds() < 0 || req.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) {
 		return fail(apierror.Invalid("every", "an interval is from %v to %v", schedule.MinEvery, schedule.MaxEvery))
 	}

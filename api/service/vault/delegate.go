@@ -4,15 +4,19 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 const defaultQuota = 10 // percent
@@ -37,8 +41,18 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 			return nil, err
 		}
 		d.Quota, d.By = cmp.Or(req.GetQuotaPercent(), d.Quota, defaultQuota), a.Caller.Name
+		before := outbound.Allowlist{Unrestricted: !delegated, Entries: d.Allow}
 		if d.Allow, err = editAllowlist(d.Allow, req); err != nil {
 			return nil, err
+		}
+		if err := checkPublisher(a, vault); err != nil {
+			return nil, err
+		}
+		if !delegated || len(req.GetDisallow()) > 0 {
+			after := outbound.Allowlist{Vault: vault, Entries: d.Allow}
+			if err := s.checkSettings(ctx, a.Store, before, after); err != nil {
+				return nil, err
+			}
 		}
 		if out.Warnings = nil; !delegated {
 			out.Warnings = loginWarning(a.Store, vault)
@@ -58,19 +72,104 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 
 // editAllowlist returns a vault's allowlist after the changes of a request.
 func editAllowlist(list []string, req *hizov1.DelegateRequest) ([]string, error) {
-	for _, entry := range req.GetDisallow() {
+	add, err := parseEntries("allow", req.GetAllow())
+	if err != nil {
+		return nil, err
+	}
+	remove, err := parseEntries("disallow", req.GetDisallow())
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range remove {
 		if !slices.Contains(list, entry) {
-			return nil, apierror.NotFound("the allowlist has no entry %q: see `hizo vault list`", request.Truncate(entry, 200))
+			return nil, apierror.NotFound("the allowlist has no entry %q: see `hizo vault list`", entry)
 		}
 	}
-	list = slices.DeleteFunc(slices.Concat(list, req.GetAllow()), func(entry string) bool {
-		return slices.Contains(req.GetDisallow(), entry)
-	})
+	list = slices.DeleteFunc(slices.Concat(list, add), func(entry string) bool { return slices.Contains(remove, entry) })
 	slices.Sort(list)
 	if list = slices.Compact(list); len(list) > fsm.MaxAllowed {
 		return nil, apierror.Invalid("allow", "an allowlist has at most %d entries: name networks instead of hosts", fsm.MaxAllowed)
 	}
 	return list, nil
+}
+
+// parseEntries returns the canonical forms of the allowlist entries in a field of a request.
+func parseEntries(field string, texts []string) (entries []string, _ error) {
+	for _, text := range texts {
+		entry, err := outbound.ParseEntry(text)
+		if err != nil {
+			return nil, apierror.Invalid(field, "%q is not an allowlist entry: %v", request.Truncate(text, 200), err)
+		}
+		entries = append(entries, entry)
+	}
+	return entries, nil
+}
+
+// checkPublisher rejects the delegation of the vault whose workload publishes the ID token keys.
+func checkPublisher(a *gate.Attempt, vault string) error {
+	a.DependOn(fsm.ObjIDProvider)
+	if p, _ := a.Store.IDProvider(); strings.HasPrefix(p.Publisher, "workload/"+vault+"/") {
+		return apierror.Conflict("%s publishes the keys for the ID tokens of all vaults: first name a workload of "+
+			"another vault with `hizo auth id-token setup --publisher`", p.Publisher)
+	}
+	return nil
+}
+
+// maxNamedSettings is how many of the settings that a new allowlist would break are named.
+const maxNamedSettings = 10
+
+// checkSettings rejects a new allowlist that would break a setting that the previous list allows.
+func (s *Service) checkSettings(ctx context.Context, store *fsm.Store, before, after outbound.Allowlist) error {
+	ctx, cancel := context.WithTimeout(ctx, grant.LookupTimeout)
+	defer cancel()
+	needed := s.destinations(store, after.Vault)
+	var missing, broken []string
+	for _, d := range slices.Sorted(maps.Keys(needed)) {
+		// A destination that no entry could allow is not a valid address, so it has never worked.
+		entry, err := outbound.ParseEntry(d)
+		if err == nil && before.Check(ctx, d) == nil && after.Check(ctx, d) != nil {
+			missing, broken = append(missing, entry), append(broken, needed[d]...)
+		}
+	}
+	if missing == nil {
+		return nil
+	}
+	slices.Sort(missing)
+	missing = slices.Compact(missing)
+	slices.Sort(broken)
+	if broken = slices.Compact(broken); len(broken) > maxNamedSettings {
+		broken = append(broken[:maxNamedSettings], fmt.Sprintf("and %d more", len(broken)-maxNamedSettings))
+	}
+	return apierror.Conflict("this allowlist would break %s: change or delete them first, or run "+
+		"`hizo vault delegate %s --allow %s`", strings.Join(broken, ", "), after.Vault,
+		request.Truncate(strings.Join(missing, " --allow "), 4<<10))
+}
+
+// destinations maps what a vault's settings need in its allowlist to the names of those settings.
+func (s *Service) destinations(store *fsm.Store, vault string) map[string][]string {
+	needed := map[string][]string{}
+	add := func(setting string, destinations ...string) {
+		for _, d := range destinations {
+			needed[d] = append(needed[d], setting)
+		}
+	}
+	if s.rotations != nil {
+		for secret, r := range store.RotationsAfter(vault, "") {
+			add("the rotation of "+secret, s.rotations.Destinations(r.Target, r.Options.Map())...)
+		}
+	}
+	if s.leases != nil {
+		for _, r := range store.LeaseRolesInUse(vault) { // the users of earlier revisions must still be dropped
+			add("the leases of "+vault+"/"+r.Name, s.leases.Destinations(r.Target, r.Config.Map())...)
+		}
+	}
+	for pipeline, p := range store.PipelinesAfter(vault, "") {
+		list, _ := store.IDAudiences(vault, p.Name)
+		for _, audience := range list.Audiences {
+			add("the ID tokens of "+pipeline, outbound.Audience+audience.Name)
+		}
+	}
+	return needed
 }
 
 // loginWarning returns a warning if jobs log in through a binding of a newly delegated vault.

@@ -10,26 +10,37 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
 )
+
+// Engine is the part of *rotate.Engine that the service uses.
+type Engine interface {
+	Destinations(kind string, options map[string]string) []string
+}
 
 // Config holds the dependencies of a Service.
 type Config struct {
 	Gate   *gate.Gate
 	Limits *request.Limits
+	// The engines tell what a vault's settings need in its allowlist. Each is nil if it is disabled.
+	Rotations Engine
+	Leases    *lease.Engine
 }
 
 // Service implements hizov1.VaultServiceServer.
 type Service struct {
 	hizov1.UnimplementedVaultServiceServer
-	gate   *gate.Gate
-	limits *request.Limits
+	gate      *gate.Gate
+	limits    *request.Limits
+	rotations Engine
+	leases    *lease.Engine
 }
 
 // New returns the service.
 func New(c Config) *Service {
-	return &Service{gate: c.Gate, limits: c.Limits}
+	return &Service{gate: c.Gate, limits: c.Limits, rotations: c.Rotations, leases: c.Leases}
 }
 
 // CreateVault creates a vault with its own key.

@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Leader is the part of the leading node that a Term uses. *cluster.Node implements it.
@@ -128,6 +129,20 @@ func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	}
 	cl, _ := t.Store().Cluster()
 	return VerifyMAC(keys, cl, record, mac)
+}
+
+// Allowlist returns what the work for a vault can reach outside the cluster. Only a delegated vault
+// is restricted. After an error, the result allows nothing.
+func (t *Term) Allowlist(vault string) (outbound.Allowlist, error) {
+	d, delegated := t.Store().Delegation(vault)
+	if !delegated {
+		return outbound.Allowlist{Unrestricted: true}, nil
+	}
+	d.Vault = vault // a delegation that was copied from another key must fail
+	if err := t.VerifyMAC(d, d.MAC); err != nil {
+		return outbound.Allowlist{Vault: vault}, fmt.Errorf("delegation of vault %s: %w", vault, err)
+	}
+	return outbound.Allowlist{Vault: vault, Entries: d.Allow}, nil
 }
 
 // NodeCommand returns a command whose principal is the node itself.

@@ -32,6 +32,7 @@ import (
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Program is an entry in the node's allowlist of programs. A rotation can only select one of these,
@@ -126,6 +127,14 @@ func (c *rotator) Check(config map[string]string) error {
 	return run.check()
 }
 
+// Destinations implements target.Destinations.
+func (*rotator) Destinations(config map[string]string) []string {
+	if config["command"] == "" {
+		return nil
+	}
+	return []string{outbound.Command + config["command"]}
+}
+
 // TimeLimit implements rotate.TimeLimited.
 func (c *rotator) TimeLimit(config map[string]string) time.Duration {
 	run, _, _ := c.read(config) // the call itself reports wrong options
@@ -206,7 +215,7 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 	if err != nil {
 		return s.Permanent("%v", err)
 	}
-	if err := run.check(); err != nil {
+	if err := cmp.Or(outbound.AllowlistOf(ctx).Check(ctx, c.Destinations(a.Config)...), run.check()); err != nil {
 		return s.Transient(nil, "%v", err)
 	}
 	in := input{

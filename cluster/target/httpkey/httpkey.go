@@ -77,6 +77,12 @@ func (h rotator) Check(config map[string]string) error {
 	return h.guard.CheckURL(c.url)
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	c, _ := readOptions(config) // Check reports invalid options
+	return target.URLHostPorts(c.url)
+}
+
 // call runs f for one rotation step, and then closes the step's connections.
 func (h rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	c, wrong := readOptions(a.Config)

@@ -39,7 +39,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	raw, err := at.Dial(dialing)
 	cancel()
 	switch {
-	case err != nil && ctx.Err() != nil, target.IsProxyFault(err):
+	case err != nil && ctx.Err() != nil, target.IsBlocked(err):
 		return nil, c.NetworkError(ctx, at, err)
 	case err != nil:
 		return nil, c.Transient(errDown, "%v", err)

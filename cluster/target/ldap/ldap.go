@@ -61,6 +61,12 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	c, _ := readOptions(config) // Check reports invalid options
+	return target.HostPorts(c.servers)
+}
+
 func beginCall(a target.Attempt, name string) (*call, error) {
 	c, err := readOptions(a.Config)
 	if err := c.Begin("ldap", name, a, err); err != nil {

@@ -78,6 +78,11 @@ func (t rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	return destinations(config)
+}
+
 func (t rotator) beginCall(a target.Attempt, name string) (*call, error) {
 	c, err := t.readOptions(a.Config)
 	if err = c.Begin(t.kind, name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {

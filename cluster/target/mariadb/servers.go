@@ -35,6 +35,11 @@ func readServerOptions(o *target.Options) serverOptions {
 	}
 }
 
+func destinations(config map[string]string) []string {
+	r := readServerOptions(target.ReadOptions(config))
+	return target.HostPorts(r.hosts, r.verifyAt)
+}
+
 // server is one of the configured servers.
 type server struct {
 	*session       // connection as the administrator; if err is set, only addr and Step are valid
@@ -217,7 +222,7 @@ func (g *group) forEachOther(f func(*server) error) error {
 }
 
 func (s *server) down() bool {
-	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err) && !target.IsProxyFault(s.err)
+	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err) && !target.IsBlocked(s.err)
 }
 
 // waitForRules polls an account's authentication rules on a server until the `wanted` callback

@@ -56,6 +56,11 @@ func (t users) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (users) Destinations(config map[string]string) []string {
+	return destinations(config)
+}
+
 func (t users) beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
 	c, err := t.readUserOptions(u.Config)
 	if err := c.Begin(t.kind, name, u, err); err != nil {

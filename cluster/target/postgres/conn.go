@@ -133,7 +133,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		case errors.Is(err, errNoTLS), strings.Contains(text, "server rejected TLS connection"):
 			return s.Transient(setting,
 				"%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
-		case certificate, ctx.Err() != nil, target.IsProxyFault(err):
+		case certificate, ctx.Err() != nil, target.IsBlocked(err):
 			return s.NetworkError(ctx, at.Address, err)
 		case errors.Is(err, context.DeadlineExceeded):
 			return s.Transient(errDown, "%s does not respond in time", at)

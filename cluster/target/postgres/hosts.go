@@ -28,6 +28,13 @@ func readServers(o *target.Options, name string, like target.Address) []server {
 	return servers
 }
 
+func addressesOf(servers []server) (all []target.Address) {
+	for _, s := range servers {
+		all = append(all, s.Address)
+	}
+	return all
+}
+
 // discovery holds one session for each reachable server in a list. Addresses that lead to the same
 // server share one session.
 type discovery struct {
@@ -107,7 +114,7 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	for _, at := range c.hosts {
 		all.Go(func() {
 			_, err := at.salt(ctx, "hizo_probe")
-			if ctx.Err() == nil && !target.IsProxyFault(err) &&
+			if ctx.Err() == nil && !target.IsBlocked(err) &&
 				(err == nil || !errors.Is(loginError(ctx, c.Step, at, err, "", false), errDown)) {
 				n.Add(1)
 			}
@@ -241,7 +248,7 @@ func (c *call) awaitRejection(ctx context.Context, l target.Login) error {
 	}
 	return retryWhileBehind(ctx, func() error {
 		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
-		if i := slices.IndexFunc(errs, target.IsProxyFault); i >= 0 {
+		if i := slices.IndexFunc(errs, target.IsBlocked); i >= 0 {
 			return errs[i]
 		}
 		if i := slices.Index(errs, nil); i >= 0 {

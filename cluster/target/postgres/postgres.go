@@ -66,6 +66,12 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	c, _ := readOptions(config) // Check reports invalid options
+	return target.HostPorts(addressesOf(c.hosts), addressesOf(c.verifyAt), c.companions)
+}
+
 // Complete fills in default options. If an administrator is configured, the default mode is two
 // alternating roles. The user must name both roles, because a guessed name could overwrite the
 // password of an unrelated role.

@@ -317,7 +317,7 @@ func TestPostgresStandbyBehindFailedProxy(t *testing.T) {
 		"verify": postgres.New().Verify(t.Context(), a), "retire": postgres.New().Retire(t.Context(), a),
 		"drop": postgres.NewUsers().Drop(t.Context(), u),
 	} {
-		if !target.IsProxyFault(err) {
+		if !target.IsBlocked(err) {
 			t.Errorf("%s: got %v, want the proxy's error", step, err)
 		}
 	}

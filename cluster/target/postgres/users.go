@@ -53,6 +53,12 @@ func (users) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (users) Destinations(config map[string]string) []string {
+	c, _ := readUserOptions(config) // Check reports invalid options
+	return target.HostPorts(addressesOf(c.hosts))
+}
+
 func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *session, error) {
 	c, err := readUserOptions(u.Config)
 	if err := c.Begin("postgresql", name, u, err); err != nil {

@@ -65,6 +65,12 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	c, _ := readOptions(config) // Check reports invalid options
+	return target.HostPorts(c.hosts, c.verifyAt)
+}
+
 // call runs f for one rotation step, and then closes the step's connections.
 func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
 	c, wrong := readOptions(a.Config)
@@ -153,7 +159,7 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 	if err == nil {
 		_ = conn.Close() // nothing was sent, so a close error is harmless
 	}
-	return err != nil && ctx.Err() == nil && !target.IsProxyFault(err)
+	return err != nil && ctx.Err() == nil && !target.IsBlocked(err)
 }
 
 func (m rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value, err error) {

@@ -45,6 +45,11 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	return destinations(config)
+}
+
 func beginCall(a target.Attempt, name string) (*call, error) {
 	c, err := readOptions(a.Config)
 	if err = c.Begin("redis", name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {

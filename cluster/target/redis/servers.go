@@ -74,6 +74,11 @@ func readServerOptions(o *target.Options) serverOptions {
 	return r
 }
 
+func destinations(config map[string]string) []string {
+	r := readServerOptions(target.ReadOptions(config))
+	return target.HostPorts(slices.DeleteFunc(r.named, r.ignores), r.sentinels)
+}
+
 // node is a Redis server with a connection that is authenticated as the administrator.
 type node struct {
 	*connection

@@ -47,6 +47,11 @@ func (users) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (users) Destinations(config map[string]string) []string {
+	return destinations(config)
+}
+
 func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
 	c, err := readUserOptions(u.Config)
 	if err := c.Begin("redis", name, u, err); err != nil {

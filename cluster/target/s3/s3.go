@@ -82,6 +82,12 @@ func (t rotator) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (t rotator) Destinations(config map[string]string) []string {
+	c, _ := t.read(config) // Check reports invalid options
+	return target.URLHostPorts(append(c.endpoints, c.iam)...)
+}
+
 func (t rotator) begin(a target.Attempt, name string) (*call, error) {
 	c, err := t.read(a.Config)
 	c.Step, c.a, c.old, c.new, c.caller = target.Step{Kind: "s3", Name: name}, a, keyFields.LoginOf(a.Old),

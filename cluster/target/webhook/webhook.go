@@ -91,6 +91,12 @@ func (w rotator) Check(config map[string]string) error {
 	return w.guard.CheckURL(c.url)
 }
 
+// Destinations implements target.Destinations.
+func (rotator) Destinations(config map[string]string) []string {
+	c, _ := readOptions(config) // Check reports invalid options
+	return target.URLHostPorts(c.url)
+}
+
 // TimeLimit implements rotate.TimeLimited.
 func (rotator) TimeLimit(config map[string]string) time.Duration {
 	c, _ := readOptions(config) // the call itself reports wrong options

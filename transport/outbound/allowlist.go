@@ -1,0 +1,224 @@
+package outbound
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Allowlist limits what the work for one vault can use outside the cluster. The zero value allows
+// nothing. An entry has one of these forms:
+//
+//	10.7.0.0/16, 10.7.0.5  all ports at these addresses, under any host name
+//	10.7.0.5:5432          one port at this address, under any host name
+//	db.example:5432        one port under this name, at any address that is not local (see IsLocal)
+//	command:NAME           a rotation command
+//	audience:NAME          an audience of ID tokens
+type Allowlist struct {
+	Unrestricted bool     // allows everything
+	Vault        string   // for error messages
+	Entries      []string // results of ParseEntry
+}
+
+// Prefixes of the entries that are not network destinations.
+const (
+	Command  = "command:"
+	Audience = "audience:"
+)
+
+func isNetworkEntry(s string) bool {
+	return !strings.HasPrefix(s, Command) && !strings.HasPrefix(s, Audience)
+}
+
+var (
+	entryName = regexp.MustCompile(`^[!-~]{1,512}$`)
+	errEntry  = errors.New("write a network such as 10.7.0.0/16, an IP address, HOST:PORT, command:NAME or " +
+		"audience:NAME, without wildcards")
+)
+
+// ParseEntry validates an entry of an Allowlist, and returns its canonical form.
+func ParseEntry(text string) (string, error) {
+	if !isNetworkEntry(text) {
+		if _, name, _ := strings.Cut(text, ":"); !entryName.MatchString(name) || name == "*" {
+			return "", errEntry
+		}
+		return text, nil
+	}
+	if p, ok := parseNetwork(text); ok {
+		if p.IsSingleIP() {
+			return p.Addr().String(), nil
+		}
+		return p.String(), nil
+	}
+	host, digits, _ := net.SplitHostPort(strings.ToLower(text))
+	port, err := strconv.ParseUint(digits, 10, 16)
+	if err != nil || port == 0 {
+		return "", errEntry
+	}
+	if ip, err := netip.ParseAddr(host); err == nil && ip.Zone() == "" {
+		return netip.AddrPortFrom(ip.Unmap(), uint16(port)).String(), nil
+	}
+	entry := fmt.Sprint(host, ":", port)
+	if len(host) > 253 || !hostName.MatchString(host) || !isNetworkEntry(entry) ||
+		host != "localhost" && localName.MatchString(host) {
+		return "", errEntry
+	}
+	return entry, nil
+}
+
+// parseNetwork parses a network or a single address.
+func parseNetwork(text string) (netip.Prefix, bool) {
+	if ip, err := netip.ParseAddr(text); err == nil {
+		return netip.PrefixFrom(ip.Unmap(), ip.Unmap().BitLen()), ip.Zone() == ""
+	}
+	p, err := netip.ParsePrefix(text)
+	return p.Masked(), err == nil && !p.Addr().Is4In6()
+}
+
+var localNetworks = func() (all []netip.Prefix) {
+	for _, text := range []string{
+		"0.0.0.0/8", "::/128", // unspecified addresses, which reach the local host on Linux
+		"127.0.0.0/8", "::1/128", // loopback
+		"169.254.0.0/16", "fe80::/10", // link-local: most metadata services
+		"fd00:ec2::/32", "100.100.100.200/32", "192.0.0.192/32", "168.63.129.16/32", // metadata services of AWS, Alibaba, Oracle and Azure
+		"224.0.0.0/4", "ff00::/8", "255.255.255.255/32", // multicast and broadcast
+		"64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", // IPv4 embedded in IPv6 (NAT64, 6to4, Teredo), which can encode any of the above
+	} {
+		all = append(all, netip.MustParsePrefix(text))
+	}
+	return all
+}()
+
+// IsLocal reports whether an address can lead to the local host, its link or a cloud metadata
+// service.
+func IsLocal(ip netip.Addr) bool {
+	ip = ip.Unmap().WithZone("")
+	return slices.ContainsFunc(localNetworks, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// NotAllowedError means that an Allowlist lacks entries.
+type NotAllowedError struct {
+	Vault   string
+	Missing []string // results of ParseEntry; empty if no entry could allow the destination
+}
+
+// Error names the command that adds the entries.
+func (e *NotAllowedError) Error() string {
+	if len(e.Missing) == 0 {
+		return "the allowlist of vault " + e.Vault + " allows only valid host names, addresses and commands"
+	}
+	return fmt.Sprintf("the allowlist of vault %s lacks %s: ask a cluster-wide SecurityEngineer for "+
+		"`hizo vault delegate %[1]s --allow %[3]s`", e.Vault, strings.Join(e.Missing, ", "),
+		strings.Join(e.Missing, " --allow "))
+}
+
+func (l Allowlist) lacks(destination string) error {
+	if entry, err := ParseEntry(destination); err == nil {
+		return &NotAllowedError{l.Vault, []string{entry}}
+	}
+	return &NotAllowedError{Vault: l.Vault}
+}
+
+func (l Allowlist) has(destination string) bool {
+	entry, err := ParseEntry(destination)
+	return err == nil && slices.Contains(l.Entries, entry)
+}
+
+// hasServer is like has, but does not take command:80 for a host named "command".
+func (l Allowlist) hasServer(address string) bool { return isNetworkEntry(address) && l.has(address) }
+
+// checkIP checks one of the IP addresses that address (HOST:PORT) resolves to.
+func (l Allowlist) checkIP(address string, ip netip.Addr) error {
+	if l.Unrestricted {
+		return nil
+	}
+	ip = ip.Unmap().WithZone("")
+	host, port, _ := net.SplitHostPort(address)
+	resolved := net.JoinHostPort(ip.String(), port)
+	switch {
+	case l.has(resolved), slices.ContainsFunc(l.Entries, func(entry string) bool {
+		p, ok := parseNetwork(entry)
+		return ok && p.Contains(ip)
+	}):
+		return nil
+	case !l.hasServer(address):
+		return l.lacks(address)
+	// The team may control the DNS records of its host name.
+	case IsLocal(ip) && !(ip.IsLoopback() && strings.EqualFold(host, "localhost")):
+		return l.lacks(resolved)
+	}
+	return nil
+}
+
+// mayAllow reports whether address (HOST:PORT) is allowed if it resolves to a suitable IP address.
+// Other names are not looked up.
+func (l Allowlist) mayAllow(address string) bool {
+	_, port, _ := net.SplitHostPort(address)
+	return l.Unrestricted || l.hasServer(address) || slices.ContainsFunc(l.Entries, func(entry string) bool {
+		_, isNetwork := parseNetwork(entry)
+		at, err := netip.ParseAddrPort(entry)
+		return isNetwork || err == nil && strconv.Itoa(int(at.Port())) == port
+	})
+}
+
+// resolve returns the first allowed IP address of address (HOST:PORT), with the port.
+func (l Allowlist) resolve(ctx context.Context, address string) (string, error) {
+	if host, port, err := net.SplitHostPort(address); err == nil && l.mayAllow(address) {
+		for _, ip := range lookup(ctx, host) {
+			if l.checkIP(address, ip) == nil {
+				return net.JoinHostPort(ip.Unmap().String(), port), nil
+			}
+		}
+	}
+	return "", l.lacks(address)
+}
+
+// Check returns a *NotAllowedError unless the list allows all destinations. Each is HOST:PORT,
+// command:NAME or audience:NAME. A host that is not listed by name is looked up, for up to 3 s. The
+// result of a lookup can change, so Dial checks each connection again.
+func (l Allowlist) Check(ctx context.Context, destinations ...string) error {
+	var missing []string
+	for _, d := range destinations {
+		if l.Unrestricted || l.has(d) {
+			continue
+		}
+		if isNetworkEntry(d) {
+			if _, err := l.resolve(ctx, d); err == nil {
+				continue
+			}
+		}
+		entry, err := ParseEntry(d)
+		if err != nil {
+			return &NotAllowedError{Vault: l.Vault}
+		}
+		missing = append(missing, entry)
+	}
+	if missing == nil {
+		return nil
+	}
+	slices.Sort(missing)
+	return &NotAllowedError{l.Vault, slices.Compact(missing)}
+}
+
+type allowlistKey struct{}
+
+// WithAllowlist returns a context in which Dial, Guarded and Transport open only the connections
+// that l allows. It replaces an earlier list. A Transport with Config.KeepAlive must not be shared
+// among lists, because it reuses connections.
+func WithAllowlist(ctx context.Context, l Allowlist) context.Context {
+	return context.WithValue(ctx, allowlistKey{}, l)
+}
+
+// AllowlistOf returns the list from WithAllowlist, or an unrestricted list if there is none.
+func AllowlistOf(ctx context.Context) Allowlist {
+	if l, ok := ctx.Value(allowlistKey{}).(Allowlist); ok {
+		return l
+	}
+	return Allowlist{Unrestricted: true}
+}
