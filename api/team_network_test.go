@@ -210,8 +210,10 @@ func TestPath10_AdminSecretIsInTheSameVault(t *testing.T) {
 	n.Share("hizo://b", "a")
 	for _, who := range []*apitest.Session{n.Engineer, n.lena} {
 		for _, admin := range []string{"b/admin", "b/absent", "absent/admin"} {
-			n.fails(n.setRotation(who, "a/db", "redis", "host=127.0.0.1:1 admin="+admin), hizov1.ReasonInvalid, "store it in a")
-			n.fails(n.putRole(who, "a/db", "redis", admin, "host=127.0.0.1:1 rules=+get"), hizov1.ReasonInvalid, "store it in a")
+			n.fails(n.setRotation(who, "a/db", "redis", "host=127.0.0.1:1 admin="+admin),
+				hizov1.ReasonInvalid, "store it in a")
+			n.fails(n.putRole(who, "a/db", "redis", admin, "host=127.0.0.1:1 rules=+get"),
+				hizov1.ReasonInvalid, "store it in a")
 		}
 	}
 	result, _ := n.Leader().Propose(n.ctx, fsm.Command{
@@ -315,7 +317,10 @@ func TestPath11_AddressThatAServerNames(t *testing.T) {
 	addressOf := func(s *servertest.Redis) string { return s.Config()["host"] + ":" + s.Config()["port"] }
 	must(0, n.allow("a", addressOf(primary)))
 	n.putLogin("a", "admin", primary.User, primary.Password)
-	must(0, n.putRole(n.lena, "a/cache", "redis", "a/admin", "tls=disable rules=+get host="+addressOf(primary)))
+	must(n.lena.Leases().PutRole(n.ctx, &hizov1.PutLeaseRoleRequest{
+		Vault: "a", Name: "cache", Kind: "redis", Admin: "a/admin",
+		Config: targettest.With(primary.Config(), "rules", "+get"),
+	}))
 	job := n.job("a", "hizo-lease://a/cache#password")
 	n.fails(errorOf(n.issue(job, "a/cache", "")), hizov1.ReasonTarget, "--allow "+addressOf(replica))
 	must(0, n.allow("a", addressOf(replica)))
@@ -431,7 +436,8 @@ func TestPath16_RemovingAShareRevokesItsLeases(t *testing.T) {
 	n.wantLeases(n.bert, &hizov1.ListLeasesRequest{}, one, two, three, brokered, own)
 	n.Grant("SecurityEngineer", "bert", "a")
 	n.wantLeases(n.bert, &hizov1.ListLeasesRequest{}, one, two, three, brokered, own)
-	n.fails(errorOf(n.lena.Leases().Revoke(n.ctx, &hizov1.RevokeLeasesRequest{Role: "b/one"})), hizov1.ReasonPermissionDenied)
+	n.fails(errorOf(n.lena.Leases().Revoke(n.ctx, &hizov1.RevokeLeasesRequest{Role: "b/one"})),
+		hizov1.ReasonPermissionDenied)
 	extra := must(n.issue(job, "b/one", ""))
 	must(n.lena.Leases().Revoke(n.ctx, &hizov1.RevokeLeasesRequest{Id: extra.Id}))
 	n.awaitDropped(extra)

@@ -112,7 +112,8 @@ func TestEveryTargetKeepsToTheAllowlist(t *testing.T) {
 		kind += " users"
 		u := target.User{Name: "hizo_x", Password: value("x")["password"], Config: optionsOf(kind), Admin: value("admin")}
 		check(kind, target.Destinations(users, u.Config), func(ctx context.Context) string {
-			return fmt.Sprint(users.Create(ctx, u), users.Renew(ctx, u), users.Drop(ctx, u), target.DryRunUser(ctx, users, u))
+			return fmt.Sprint(users.Create(ctx, u), users.Renew(ctx, u), users.Drop(ctx, u),
+				target.DryRunUser(ctx, users, u))
 		})
 	}
 }
