@@ -108,7 +108,10 @@ func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, caller string)
 	if err == nil {
 		defer admin.Wipe()
 		err = s.engine.DryRun(ctx, role, admin)
-	} else if !errors.Is(err, lease.ErrAdmin) {
+	} else if errors.Is(err, lease.ErrAdmin) {
+		return fmt.Sprintf("%v: %s/%s: store its fields username and password with `hizo secret put`", lease.ErrAdmin,
+			role.Vault, role.AdminPath), nil
+	} else {
 		return "", err
 	}
 	switch {

@@ -85,7 +85,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	}
 	defer g.close()
 	for _, err := range g.errs {
-		if target.IsPermanent(err) || target.IsRejected(err) || !g.hasPrimary() {
+		if target.IsPermanent(err) || target.IsRejected(err) || target.IsBlocked(err) || !g.hasPrimary() {
 			return err
 		}
 	}
