@@ -442,7 +442,7 @@ func (s *Store) IsLeaseAdminSecret(vault, path string) bool {
 
 func usesAdmin(terms iter.Seq2[string, object], vault, path string) bool {
 	for _, o := range terms {
-		if role := &o.(*leaseTerms).Role; role.AdminVault == vault && role.AdminPath == path {
+		if role := &o.(*leaseTerms).Role; role.Vault == vault && role.AdminPath == path {
 			return true
 		}
 	}

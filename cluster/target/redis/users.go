@@ -47,6 +47,11 @@ func (users) Check(config map[string]string) error {
 	return err
 }
 
+// Destinations implements target.Destinations.
+func (users) Destinations(config map[string]string) []string {
+	return destinations(config)
+}
+
 func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
 	c, err := readUserOptions(u.Config)
 	if err := c.Begin("redis", name, u, err); err != nil {
@@ -80,7 +85,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	}
 	defer g.close()
 	for _, err := range g.errs {
-		if target.IsPermanent(err) || target.IsRejected(err) || !g.hasPrimary() {
+		if target.IsPermanent(err) || target.IsRejected(err) || target.IsBlocked(err) || !g.hasPrimary() {
 			return err
 		}
 	}
