@@ -72,7 +72,7 @@ func TestSpentCredentialsAreCounted(t *testing.T) {
 	jwt, x := c.GitHub(c.audience, nil), newCeremony(t, c.Cluster)
 	x.approve(0)
 	x.approve(1)
-	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestSpentCredentialsAreCounted(t *testing.T) {
 	for kind, login := range map[string]func() error{
 		"secret id": func() error {
 			return errorOf(logins.LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-				Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+				Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 			}))
 		},
 		"enrollment code": func() error {

@@ -38,7 +38,7 @@ func TestWorkComesAfterTheDecision(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "x")
 	bob := c.User("bob", "Operator")
-	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	train := c.Workload("ml/train", `permit(principal, action == Hizo::Action::"inject", resource);`)
 	put := func(s *client.Client) string {
 		_, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "p", Text: "permit("})
 		return apitest.Reason(err)
@@ -240,7 +240,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(stream.Recv())
 		},
 	}
-	for _, s := range []*apitest.Session{c.User("bob"), c.Workload("train", "")} {
+	for _, s := range []*apitest.Session{c.User("bob"), c.Workload("ml/train", "")} {
 		who, err := name.ParsePrincipal(s.Principal)
 		if err != nil {
 			t.Fatal(err)
@@ -297,7 +297,7 @@ func TestRejectionsDoNotLookLikeOutages(t *testing.T) {
 	opts.Wrap = func(_ string, n api.Node) api.Node { return fullDisks{n, &full} }
 	c := apitest.Start(t, opts)
 	c.Vault("ml")
-	train := c.Workload("train", "")
+	train := c.Workload("ml/train", "")
 	c.Put("ml", "db", "f", "x")
 	must(c.Engineer.Secrets().Destroy(t.Context(),
 		&hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db", Versions: []uint32{1}}))
@@ -482,7 +482,7 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
 	c.User("bob")
-	c.Workload("train", "")
+	c.Workload("ml/train", "")
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -523,11 +523,11 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 		t.Errorf("renewed: %v, %v", renewed, err)
 	}
 	cert := issue(3600)
-	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range []string{"user/bob", "workload/train"} {
+	for _, p := range []string{"user/bob", "workload/ml/train"} {
 		if _, err := c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: p}); err != nil {
 			t.Fatal(err)
 		}
@@ -536,7 +536,7 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 		t.Errorf("by the certificate: %v", err)
 	}
 	if _, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+		Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 	}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("by the secret id: %v", err)
 	}

@@ -35,7 +35,7 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 		if batch == 7 {
 			audits[1].Resource, audits[2].Detail = "ml/once", "field once"
 		}
-		must(leader.Propose(t.Context(), fsm.Command{Principal: "workload/gone", Audits: slices.Clone(audits)}))
+		must(leader.Propose(t.Context(), fsm.Command{Principal: "workload/ml/gone", Audits: slices.Clone(audits)}))
 	}
 	store := leader.Store()
 	for _, before := range []uint64{store.AuditSize(), 2048, 2049, 2100} {
@@ -50,7 +50,7 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 		for i := range times {
 			began := time.Now()
 			page = must(c.Engineer.Audit().What(t.Context(),
-				&hizov1.WhatRequest{Principal: "workload/gone", Before: before}))
+				&hizov1.WhatRequest{Principal: "workload/ml/gone", Before: before}))
 			times[i] = time.Since(began)
 		}
 		slices.Sort(times[:])
@@ -143,14 +143,14 @@ func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 		Options: clustertest.Options{Nodes: 1, Clock: clock},
 	}), Issuer: issuertest.New(t), t: t}
 	c.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
-	c.Workload("train", fmt.Sprintf(mayInject, "train", "key"))
+	c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "key"))
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
 	c.bind(&hizov1.Binding{
-		Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"},
+		Name: "ml/jobs", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model"), Carry: []string{"job"},
 	})
 	read := func(resource string) {
 		clock.Advance(time.Second)
-		c.Must(fsm.Command{Principal: "workload/train", Audits: []fsm.Audit{
+		c.Must(fsm.Command{Principal: "workload/ml/train", Audits: []fsm.Audit{
 			{Action: "inject", Resource: resource, Decision: fsm.Allowed, Private: []byte("?")},
 		}})
 		clock.Advance(time.Second)
@@ -161,7 +161,7 @@ func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 		read(resource)
 	}
 	got := must(c.Engineer.Audit().What(t.Context(),
-		&hizov1.WhatRequest{Principal: "workload/train", Claim: "job=1"})).Values
+		&hizov1.WhatRequest{Principal: "workload/ml/train", Claim: "job=1"})).Values
 	if len(got) != 2 || got[1].Last.Resource != "ml/first" {
 		t.Errorf("the job got %v", got)
 	}

@@ -72,8 +72,8 @@ func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (s
 func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	t.Parallel()
 	c, ctx := startRotating(t, 1), t.Context()
-	train := c.Workload("train",
-		`permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
+	train := c.Workload("ml/train",
+		`permit (principal == Hizo::Workload::"ml/train", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
 	sam, anna, secrets := c.User("sam", "SecurityEngineer"), c.User("anna", "Auditor"), c.Engineer.Secrets()
 	p := &pipelines{Cluster: c, t: t, owner: c.Engineer}
 	l := &leases{Cluster: c, t: t, pg: servertest.StartPostgres(t)}
@@ -113,7 +113,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	what := func(want ...string) {
 		t.Helper()
 		var got []string
-		for _, v := range must(sam.Audit().What(ctx, &hizov1.WhatRequest{Principal: "workload/train"})).Values {
+		for _, v := range must(sam.Audit().What(ctx, &hizov1.WhatRequest{Principal: "workload/ml/train"})).Values {
 			got = append(got, fmt.Sprintf("%s#%s %s %s", v.Last.Resource, v.Last.Field, v.State, v.Remedy))
 		}
 		if len(got) != 7 || slices.ContainsFunc(want, func(row string) bool { return !slices.Contains(got, row) }) {
@@ -147,19 +147,19 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	for req, want := range map[*hizov1.WhoRequest]string{
 		{
 			Resource: "ml/app",
-		}: "user/alice reveal 1, user/alice reveal 1 a, user/alice compare 1, workload/train inject 1 b, workload/train inject 1, " + backup,
-		{Resource: "ml/job"}:      "workload/train open 0 KEPT, workload/train open 0 GIVEN, " + backup,
-		{Resource: "ml/db"}:       "workload/train lease 0",
+		}: "user/alice reveal 1, user/alice reveal 1 a, user/alice compare 1, workload/ml/train inject 1 b, workload/ml/train inject 1, " + backup,
+		{Resource: "ml/job"}:      "workload/ml/train open 0 KEPT, workload/ml/train open 0 GIVEN, " + backup,
+		{Resource: "ml/db"}:       "workload/ml/train lease 0",
 		{Resource: "ml/pg-admin"}: "(node/n1 lease.admin 1, )+" + backup + ", node/n1 lease.admin 1",
 
 		{
 			Resource: "ml/key", Version: 1, Field: "pin",
-		}: "workload/train inject 1 pin, node/n1 rotation 1, " + backup,
-		{Resource: "ml/key", Version: 2}:                              "node/n1 rotation 2, " + backup,
-		{Resource: "ml/app", Version: 2}:                              "",
-		{Resource: "ml/app", UntilUnixMs: 1}:                          "",
-		{Resource: "ml/job", Field: "KEPT", How: []string{"open"}}:    "workload/train open 0 KEPT",
-		{Resource: "ml/app", Field: "a", Principal: "workload/train"}: "workload/train inject 1",
+		}: "workload/ml/train inject 1 pin, node/n1 rotation 1, " + backup,
+		{Resource: "ml/key", Version: 2}:                                 "node/n1 rotation 2, " + backup,
+		{Resource: "ml/app", Version: 2}:                                 "",
+		{Resource: "ml/app", UntilUnixMs: 1}:                             "",
+		{Resource: "ml/job", Field: "KEPT", How: []string{"open"}}:       "workload/ml/train open 0 KEPT",
+		{Resource: "ml/app", Field: "a", Principal: "workload/ml/train"}: "workload/ml/train inject 1",
 	} {
 		if got, err := whoGot(ctx, sam, req); err != nil || !regexp.MustCompile("^"+want+"$").MatchString(got) {
 			t.Errorf("%v:\n got %s, %v\nwant %s", req, got, err, want)
@@ -171,7 +171,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 		{Resource: "ml/key", SinceUnixMs: 1 << 43}:     "in the future",
 		{Resource: "ml/key", Field: "Password"}:        `mean "password"?`,
 		{Resource: "ml/key", Version: 3}:               "its newest is 2",
-		{Resource: "ml/key", Principal: "trian"}:       `mean "workload/train"?`,
+		{Resource: "ml/key", Principal: "trian"}:       `mean "workload/ml/train"?`,
 		{Resource: "ml/key", How: []string{"backups"}}: `mean "backup"?`,
 	} {
 		if _, err := whoGot(ctx, sam, req); apitest.Reason(err) != hizov1.ReasonInvalid ||
@@ -248,7 +248,7 @@ func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	sam, key := c.User("sam", "SecurityEngineer"), &hizov1.RotationRequest{Vault: "ml", Path: "key"}
-	job := c.Workload("train",
+	job := c.Workload("ml/train",
 		fmt.Sprintf(mayInject, "train", "key")).Consumer(client.ConsumerConfig{ID: "job", TTL: time.Hour})
 	term := c.Leader().Status().Term
 	steps := []struct {

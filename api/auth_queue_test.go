@@ -21,8 +21,9 @@ func TestLoginsWaitForTheirTurn(t *testing.T) {
 			Logins: limit.Rate{Every: 500 * time.Millisecond, Burst: 4},
 		}},
 	})
+	c.Vault("ml")
 	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(),
-		&hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
+		&hizov1.CreateWorkloadRequest{Name: "ml/train"}); err != nil {
 		t.Fatal(err)
 	}
 	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Timeout: 3 * time.Second, QueueTimeout: time.Minute})
@@ -33,13 +34,13 @@ func TestLoginsWaitForTheirTurn(t *testing.T) {
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
 	for range 13 {
-		id, err := c.Engineer.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "train"})
+		id, err := c.Engineer.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		jobs.Go(func() {
 			req := &hizov1.LoginWorkloadRequest{
-				Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+				Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 			}
 			if _, err := cl.Auth().LoginWorkload(t.Context(), req); err != nil {
 				t.Error(err)

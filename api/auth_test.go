@@ -108,15 +108,15 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
-	c.Workload("train", "")
-	other := c.Workload("other", "")
-	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	c.Workload("ml/train", "")
+	other := c.Workload("ml/other", "")
+	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	key := apitest.ClientKey()
-	req := &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: key}
-	wrong := &hizov1.LoginWorkloadRequest{Workload: "other", SecretId: id.GetSecretId(), ClientKey: key}
+	req := &hizov1.LoginWorkloadRequest{Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: key}
+	wrong := &hizov1.LoginWorkloadRequest{Workload: "ml/other", SecretId: id.GetSecretId(), ClientKey: key}
 	if _, err := c.Client().Auth().LoginWorkload(ctx, wrong); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("another workload's secret id: %v", err)
 	}
@@ -145,7 +145,7 @@ func TestSecretIDWorksOnce(t *testing.T) {
 		t.Errorf("another login by the used secret id: %v", err)
 	}
 	stolen := &hizov1.LoginWorkloadRequest{
-		Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+		Workload: "ml/train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 	}
 	if _, err := c.Client().Auth().LoginWorkload(once, stolen); apitest.Reason(err) != hizov1.ReasonRequestReused {
 		t.Errorf("the same request id by another client: %v", err)
@@ -356,7 +356,7 @@ func TestGrantMatrix(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.User("bob")
-	c.Workload("train", "")
+	c.Workload("ml/train", "")
 	for _, role := range []string{"Operator", "Auditor", "PipelineOwner"} {
 		s := c.User("u-"+string(role[0]|0x20), role)
 		for _, other := range []string{"SecurityEngineer", "Operator", "Auditor", "PipelineOwner"} {
@@ -379,7 +379,7 @@ func TestGrantMatrix(t *testing.T) {
 		}
 	}
 	if _, err := c.Engineer.Identities().GrantRole(ctx, &hizov1.RoleRequest{
-		Role: "SecurityEngineer", Name: "workload/train",
+		Role: "SecurityEngineer", Name: "workload/ml/train",
 	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a role for a workload: %v", err)
 	}

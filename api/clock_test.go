@@ -57,7 +57,7 @@ func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	}
 	brief := func() string { return encryptUntil(t, p.key("train"), "A", "x", time.Now().Add(5*time.Minute).Unix()) }
 	c.Vault("ml")
-	p.train = c.Workload("train", "")
+	p.train = c.Workload("ml/train", "")
 	p.create("train", "train")
 	p.mustSet("train", "A")
 	ofOldKey := p.encrypt("train", "A", "x")

@@ -148,7 +148,7 @@ func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 		}
 	}
 	for user, told := range map[string]bool{
-		c.Engineer.Token: true, rescuer.Token: false, c.Workload("job", "").Token: false,
+		c.Engineer.Token: true, rescuer.Token: false, c.Workload("ml/job", "").Token: false,
 	} {
 		notice := ""
 		cl, err := client.New(client.Config{

@@ -41,10 +41,10 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 	}
 
 	// The ways to have access.
-	byPolicy := func(n string) *client.Client { return c.Workload(n, fmt.Sprintf(mayInject, n, n)).Client }
+	byPolicy := func(n string) *client.Client { return c.Workload("ml/"+n, fmt.Sprintf(mayInject, n, n)).Client }
 	byPipeline := func(n string) *client.Client {
 		defer pipeline(n, n)
-		return c.Workload(n, "").Client
+		return c.Workload("ml/"+n, "").Client
 	}
 	asUser := func(n string) *client.Client {
 		pipeline(n)
@@ -59,8 +59,8 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 	byIssuer := func(n string) *client.Client {
 		c.Issuer, c.audience = issuertest.New(t), fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
 		c.issuer(&hizov1.Issuer{Name: n, Url: c.URL, Keys: c.JWKS()})
-		c.workload(n)
-		c.bind(&hizov1.Binding{Name: n, Issuer: n, Workload: n, Match: match("repository", "org/model")})
+		c.workload("ml/" + n)
+		c.bind(&hizov1.Binding{Name: "ml/" + n, Issuer: n, Workload: n, Match: match("repository", "org/model")})
 		pipeline(n, n)
 		return c.login(nil).Client
 	}
@@ -74,13 +74,13 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 			must(admin.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: n}))
 		}},
 		{"workload-disabled", byPolicy, func(n string) {
-			must(admin.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: n}))
+			must(admin.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + n}))
 		}},
 		{"stopped", byPipeline, func(n string) {
-			must(admin.Identities().Stop(ctx, &hizov1.StopIdentityRequest{Principal: "workload/" + n}))
+			must(admin.Identities().Stop(ctx, &hizov1.StopIdentityRequest{Principal: "workload/ml/" + n}))
 		}},
 		{"tokens-revoked", byPolicy, func(n string) {
-			must(admin.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/" + n}))
+			must(admin.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/ml/" + n}))
 		}},
 		{"disallowed", asUser, func(n string) {
 			must(admin.Pipelines().SetUsers(ctx,
@@ -106,10 +106,10 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 		{"forbidden", byPipeline, func(n string) { forbid(n, "true") }},
 		{"method-forbidden", byPipeline, func(n string) { forbid(n, `context.method == "secret-id"`) }},
 		{"binding-changed", byIssuer, func(n string) {
-			c.bind(&hizov1.Binding{Name: n, Issuer: n, Workload: n, Match: match("repository", "org/other")})
+			c.bind(&hizov1.Binding{Name: "ml/" + n, Issuer: n, Workload: n, Match: match("repository", "org/other")})
 		}},
 		{"binding-deleted", byIssuer, func(n string) {
-			must(admin.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: n}))
+			must(admin.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/" + n}))
 		}},
 		{"issuer-deleted", byIssuer, func(n string) {
 			must(admin.Issuers().DeleteIssuer(ctx, &hizov1.DeleteIssuerRequest{Name: n}))

@@ -33,13 +33,14 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 			t.Fatal(err)
 		}
 	}
+	c.Vault("ml")
 	m := &leaver{Session: c.User("mallory", "SecurityEngineer", "Operator")}
-	must(m.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "job"}))
-	must(m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"}))
-	id, err := m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"})
+	must(m.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/job"}))
+	must(m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "ml/job"}))
+	id, err := m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "ml/job"})
 	must(id, err)
 	login, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: "job", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+		Workload: "ml/job", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 	})
 	must(login, err)
 	m.bySecretID = c.As(login)
@@ -49,7 +50,7 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	must(csr, err)
 	issued, err := m.Identities().IssueCertificate(ctx,
-		&hizov1.IssueCertificateRequest{Principal: "workload/job", Csr: csr})
+		&hizov1.IssueCertificateRequest{Principal: "workload/ml/job", Csr: csr})
 	must(issued, err)
 	block, _ := pem.Decode(issued.GetChainPem())
 	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) {
@@ -68,10 +69,10 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 	}))
 	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "both",
 		Text: `permit (principal == Hizo::User::"dave", action == Hizo::Action::"list", resource);
-forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource);`}))
+forbid (principal == Hizo::Workload::"ml/job", action == Hizo::Action::"inject", resource);`}))
 	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "strict",
-		Text: `forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource);`,
+		Text: `forbid (principal == Hizo::Workload::"ml/job", action == Hizo::Action::"inject", resource);`,
 	}))
 	return m
 }
@@ -103,9 +104,9 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 	c := ci.Cluster
 	ctx := t.Context()
 	m := startLeaver(t, c)
-	ci.bind(&hizov1.Binding{Name: "alices", Issuer: "ci", Workload: "job", Match: match("repository", "org/other")})
+	ci.bind(&hizov1.Binding{Name: "ml/alices", Issuer: "ci", Workload: "ml/job", Match: match("repository", "org/other")})
 	if _, err := m.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-		Name: "back", Issuer: "ci", Workload: "job", Match: match("repository", "mallory/own"),
+		Name: "ml/back", Issuer: "ci", Workload: "ml/job", Match: match("repository", "mallory/own"),
 	}}); err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +175,7 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 		t.Errorf("what the policy forbade is permitted now: %v, %v", p, err)
 	}
 	if _, err := c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{
-		User: "mallory", Grant: "binding/alices",
+		User: "mallory", Grant: "binding/ml/alices",
 	}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("ended what somebody else made: %v", err)
 	}
@@ -191,7 +192,7 @@ func TestGrantsToReview(t *testing.T) {
 	ctx, eve := t.Context(), c.User("eve", "SecurityEngineer")
 	must(eve.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "twin"}))
 	must(eve.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "twin"}))
-	must(eve.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "job"}))
+	must(eve.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/job"}))
 	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train"}))
 	for _, as := range []*apitest.Session{eve, c.Engineer} {
 		must(as.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
@@ -221,7 +222,7 @@ func TestGrantsToReview(t *testing.T) {
 		"rotation/ml/key: hizo rotation status ml/key",
 		"upstream/ml/llm: hizo upstream show ml/llm",
 		"user/twin: hizo user show twin",
-		"workload/job: hizo workload show job",
+		"workload/ml/job: hizo workload show ml/job",
 	}; !slices.Equal(got, want) {
 		t.Errorf("listed:\n%s", strings.Join(got, "\n"))
 	}

@@ -44,7 +44,7 @@ func startIDSite(t *testing.T, nodes int) *idSite {
 	}))
 	t.Cleanup(s.web.Close)
 	s.Vault("ml")
-	s.job = s.Workload("train", "")
+	s.job = s.Workload("ml/train", "")
 	s.pipeline("train")
 	must(s.Engineer.IDTokens().PutIDProvider(t.Context(), &hizov1.PutIDProviderRequest{Url: s.web.URL}))
 	must(0, s.allow(s.Engineer))
@@ -112,8 +112,8 @@ func TestIDTokensPassRealVerifiers(t *testing.T) {
 
 	var claims idtoken.Claims
 	must(0, must(s.verify(token, "cloud", 9*time.Minute)).Claims(&claims))
-	if claims.Subject != "pipeline:ml/train:workload/train" || claims.Vault != "ml" || claims.Pipeline != "ml/train" ||
-		claims.Principal != "workload/train" {
+	if claims.Subject != "pipeline:ml/train:workload/ml/train" || claims.Vault != "ml" || claims.Pipeline != "ml/train" ||
+		claims.Principal != "workload/ml/train" {
 		t.Errorf("claims: %+v", claims)
 	}
 	if _, err := s.verify(token, "other", 0); err == nil {
@@ -132,10 +132,10 @@ func TestIDTokensPassRealVerifiers(t *testing.T) {
 	other.issuer(&hizov1.Issuer{
 		Name: "lab", Url: s.web.URL, Ca: ca, AllowLocal: true, Audiences: []string{"cloud"}, Once: true,
 	})
-	other.workload("guest")
-	other.bind(&hizov1.Binding{Name: "lab", Issuer: "lab", Workload: "guest", Match: match("sub", claims.Subject)})
+	other.workload("ml/guest")
+	other.bind(&hizov1.Binding{Name: "ml/lab", Issuer: "lab", Workload: "ml/guest", Match: match("sub", claims.Subject)})
 	for _, token := range []string{token, must(s.token(s.job, "cloud"))} {
-		if login, err := other.try(token, ""); err != nil || login.GetPrincipal() != "workload/guest" {
+		if login, err := other.try(token, ""); err != nil || login.GetPrincipal() != "workload/ml/guest" {
 			t.Errorf("login at another cluster as %q: %v", login.GetPrincipal(), err)
 		}
 	}
@@ -149,7 +149,7 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	s.rejects("another audience", s.job, "Cloud", denied)
 	s.rejects("an audience that would change the record", s.job, "cloud;x", hizov1.ReasonInvalid)
 	s.rejects("a SecurityEngineer", s.Engineer, "cloud", denied)
-	outsider := s.Workload("other", "")
+	outsider := s.Workload("ml/other", "")
 	s.rejects("no pipeline", outsider, "cloud", denied)
 	s.pipeline("other")
 	s.rejects("another pipeline", outsider, "cloud", denied)
@@ -165,11 +165,11 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 		}
 	}
 
-	for _, publisher := range []string{"train", "other"} {
+	for _, publisher := range []string{"ml/train", "ml/other"} {
 		must(s.Engineer.IDTokens().PutIDProvider(ctx,
 			&hizov1.PutIDProviderRequest{Url: s.web.URL, Publisher: publisher}))
 		if _, err := s.job.IDTokens().PublishIDKeys(ctx,
-			&hizov1.PublishIDKeysRequest{}); (err == nil) != (publisher == "train") {
+			&hizov1.PublishIDKeysRequest{}); (err == nil) != (publisher == "ml/train") {
 			t.Errorf("train publishes, and the publisher is %s: %v", publisher, err)
 		}
 	}
@@ -180,7 +180,7 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	must(0, s.allow(s.Engineer))
 	must(s.token(s.job, "cloud"))
 	must(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "stop", Text: `forbid (principal == Hizo::Workload::"train", action == Hizo::Action::"open", resource);`,
+		Name: "stop", Text: `forbid (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"open", resource);`,
 	}))
 	s.rejects("a policy forbids it", s.job, "cloud", denied)
 

@@ -14,7 +14,7 @@ func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
 	ctx, issuers := t.Context(), c.Engineer.Issuers()
-	c.bind(&hizov1.Binding{Name: "branch", Issuer: "ci", Workload: "train", Match: match("ref", "refs/heads/main")})
+	c.bind(&hizov1.Binding{Name: "ml/branch", Issuer: "ci", Workload: "ml/train", Match: match("ref", "refs/heads/main")})
 	github := &hizov1.PutIssuerRequest{
 		Issuer: &hizov1.Issuer{Name: "ci", Url: "https://token.actions.githubusercontent.com", Keys: c.JWKS()},
 	}
@@ -48,7 +48,7 @@ func TestPatternsNameTheOwner(t *testing.T) {
 		{"google", "email", `like "*@developer.gserviceaccount.com"`, hizov1.ReasonInvalid},
 	} {
 		_, err := c.Engineer.Issuers().PutBinding(t.Context(), &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-			Name: "b", Issuer: a.issuer, Workload: "train",
+			Name: "ml/b", Issuer: a.issuer, Workload: "ml/train",
 			Condition: fmt.Sprintf("context.claims.hasTag(%[1]q) && context.claims.getTag(%[1]q) %s", a.claim,
 				a.comparison),
 		}})

@@ -32,8 +32,8 @@ func startCI(t *testing.T) *ci {
 	c := &ci{Cluster: apitest.Start(t, apitest.Options{}), Issuer: issuertest.New(t), t: t}
 	c.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
-	c.workload("train")
-	c.bind(&hizov1.Binding{Name: "main", Issuer: "ci", Workload: "train", Match: match("repository", "org/model", "ref",
+	c.workload("ml/train")
+	c.bind(&hizov1.Binding{Name: "ml/main", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model", "ref",
 		"refs/heads/main"), Carry: []string{"environment"}})
 	return c
 }
@@ -54,6 +54,7 @@ func (c *ci) issuer(i *hizov1.Issuer) {
 
 func (c *ci) workload(name string) {
 	c.t.Helper()
+	c.Vault("ml")
 	if _, err := c.Engineer.Identities().CreateWorkload(c.t.Context(),
 		&hizov1.CreateWorkloadRequest{Name: name}); err != nil {
 		c.t.Fatal(err)
@@ -110,8 +111,8 @@ func TestWorkloadIdentity(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if me.GetPrincipal() != "workload/train" || me.GetMethod() != "oidc" || me.GetIssuer() != "ci" ||
-			me.GetBinding() != "main" {
+		if me.GetPrincipal() != "workload/ml/train" || me.GetMethod() != "oidc" || me.GetIssuer() != "ci" ||
+			me.GetBinding() != "ml/main" {
 			t.Errorf("%v", me)
 		}
 		want := map[string]string{
@@ -125,10 +126,10 @@ func TestWorkloadIdentity(t *testing.T) {
 			t.Errorf("renewable until %d, beyond the binding's hour", me.GetMaxExpiresUnix())
 		}
 		r := c.newest("allowed")
-		if r.GetPrincipal() != "workload/train" || r.GetDetail() != "oidc" ||
+		if r.GetPrincipal() != "workload/ml/train" || r.GetDetail() != "oidc" ||
 			r.GetClaims()["claim.repository"] != "org/model" ||
 			r.GetClaims()["claim.ref"] != "refs/heads/main" || r.GetClaims()["issuer"] != "ci" ||
-			r.GetClaims()["binding"] != "main" {
+			r.GetClaims()["binding"] != "ml/main" {
 			t.Errorf("record %v", r)
 		}
 	})
@@ -157,8 +158,8 @@ func TestWorkloadIdentity(t *testing.T) {
 				claims(map[string]any{"repository": "org/Model"}), "", "oidc: no binding matches",
 			},
 			"without the claim":         {claims(map[string]any{"ref": nil}), "", "oidc: no binding matches"},
-			"a workload that it is not": {claims(nil), "eval", "oidc: no binding matches"},
-			"a name that nobody has":    {claims(nil), "nobody", "oidc: no binding matches"},
+			"a workload that it is not": {claims(nil), "ml/eval", "oidc: no binding matches"},
+			"a name that nobody has":    {claims(nil), "ml/nobody", "oidc: no binding matches"},
 			"claims larger than may be kept": {
 				claims(map[string]any{"environment": strings.Repeat("x", 9<<10)}), "", "oidc: too large",
 			},
@@ -190,13 +191,13 @@ func TestWorkloadIdentity(t *testing.T) {
 	})
 
 	t.Run("ambiguous", func(t *testing.T) {
-		c.workload("eval")
-		c.bind(&hizov1.Binding{Name: "eval", Issuer: "ci", Workload: "eval", Match: match("repository", "org/model")})
+		c.workload("ml/eval")
+		c.bind(&hizov1.Binding{Name: "ml/eval", Issuer: "ci", Workload: "ml/eval", Match: match("repository", "org/model")})
 		if _, err := c.try(c.GitHub(c.audience, nil), ""); apitest.Reason(err) != hizov1.ReasonUnauthenticated ||
 			c.newest("failed").GetDetail() != "oidc: bindings of several workloads match" {
 			t.Errorf("%v", err)
 		}
-		for _, workload := range []string{"train", "eval"} {
+		for _, workload := range []string{"ml/train", "ml/eval"} {
 			if out, err := c.try(c.GitHub(c.audience, nil), workload); err != nil ||
 				out.GetPrincipal() != "workload/"+workload {
 				t.Errorf("%s: %v, %v", workload, out, err)
@@ -231,7 +232,7 @@ func TestWorkloadIdentity(t *testing.T) {
 		c.Vault("ml")
 		c.Put("ml", "db", "password", "x")
 		if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "production", Text: `
-			permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml")
+			permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml")
 			when { context.claims.hasTag("environment") && context.claims.getTag("environment") == "production" };`}); err != nil {
 			t.Fatal(err)
 		}
@@ -260,7 +261,7 @@ func TestWorkloadIdentity(t *testing.T) {
 	})
 
 	t.Run("a login ends with its binding", func(t *testing.T) {
-		main := &hizov1.Binding{Name: "main", Issuer: "ci", Workload: "train", Match: match("repository", "org/model",
+		main := &hizov1.Binding{Name: "ml/main", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model",
 			"ref", "refs/heads/main")}
 		s := c.login(nil)
 		c.bind(main)
@@ -310,7 +311,7 @@ func TestWorkloadIdentity(t *testing.T) {
 		s = c.login(nil)
 		disable := func(enable bool) {
 			if _, err := c.Engineer.Identities().DisableWorkload(ctx,
-				&hizov1.DisableRequest{Name: "train", Enable: enable}); err != nil {
+				&hizov1.DisableRequest{Name: "ml/train", Enable: enable}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -351,7 +352,7 @@ func TestUnreachableIssuerStallsNoClient(t *testing.T) {
 	c.User("bob")
 	slow := issuertest.New(t)
 	c.issuer(&hizov1.Issuer{Name: "slow", Url: slow.URL, Ca: slow.CA, AllowLocal: true})
-	c.bind(&hizov1.Binding{Name: "slow", Issuer: "slow", Workload: "train", Match: match("repository", "org/model")})
+	c.bind(&hizov1.Binding{Name: "ml/slow", Issuer: "slow", Workload: "ml/train", Match: match("repository", "org/model")})
 	release, arrived := make(chan struct{}), make(chan struct{}, 10)
 	slow.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		arrived <- struct{}{}
@@ -390,7 +391,7 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 	forged := issuertest.NewTrustDomain(t, "prod.example") // same trust domain name, but different keys
 	c.issuer(&hizov1.Issuer{Name: "prod", Kind: "spiffe", Url: d.URL(), Keys: d.Bundle()})
 	c.bind(&hizov1.Binding{
-		Name: "svid", Issuer: "prod", Workload: "train", Match: match("sub", d.URL()+"/ns/ml/sa/train"),
+		Name: "ml/svid", Issuer: "prod", Workload: "ml/train", Match: match("sub", d.URL()+"/ns/ml/sa/train"),
 	})
 	by := func(cert tls.Certificate) (*hizov1.LoginResponse, error) {
 		cl, err := client.New(client.Config{
@@ -409,7 +410,7 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	me, err := c.As(out).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
-	if err != nil || me.GetPrincipal() != "workload/train" || me.GetMethod() != "spiffe" ||
+	if err != nil || me.GetPrincipal() != "workload/ml/train" || me.GetMethod() != "spiffe" ||
 		me.GetClaims()["sub"] != d.URL()+"/ns/ml/sa/train" {
 		t.Fatalf("%v, %v", me, err)
 	}
@@ -446,7 +447,7 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 	cert := d.SVID("/ns/ml/sa/train", time.Minute, nil)
 	csr := must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, cert.PrivateKey))
 	must(c.Engineer.Identities().IssueCertificate(ctx,
-		&hizov1.IssueCertificateRequest{Principal: "workload/train", Csr: csr}))
+		&hizov1.IssueCertificateRequest{Principal: "workload/ml/train", Csr: csr}))
 	cl, err := client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.Cluster.CA, Certificate: func() (*tls.Certificate, error) { return &cert, nil },
 	})
@@ -460,7 +461,7 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 	}
 	// A JWT-SVID of the same trust domain.
 	out, err = c.try(d.JWT("/ns/ml/sa/train", c.audience, time.Minute), "")
-	if err != nil || out.GetPrincipal() != "workload/train" {
+	if err != nil || out.GetPrincipal() != "workload/ml/train" {
 		t.Errorf("JWT-SVID: %v, %v", out, err)
 	}
 	if _, err := c.try(d.JWT("/ns/ml/sa/train", "another", time.Minute),
@@ -482,7 +483,7 @@ func TestIssuersAndBindings(t *testing.T) {
 		return err
 	}
 	b := func(change func(*hizov1.Binding)) error {
-		one := &hizov1.Binding{Name: "b", Issuer: "ci", Workload: "train", Match: match("repository", "x")}
+		one := &hizov1.Binding{Name: "ml/b", Issuer: "ci", Workload: "ml/train", Match: match("repository", "x")}
 		change(one)
 		return bind(one)
 	}
@@ -511,7 +512,7 @@ func TestIssuersAndBindings(t *testing.T) {
 		},
 		"not Cedar":        {b(func(b *hizov1.Binding) { b.Condition = "repository is x" }), hizov1.ReasonInvalid},
 		"no such issuer":   {b(func(b *hizov1.Binding) { b.Issuer = "x" }), hizov1.ReasonNotFound},
-		"no such workload": {b(func(b *hizov1.Binding) { b.Workload = "x" }), hizov1.ReasonNotFound},
+		"no such workload": {b(func(b *hizov1.Binding) { b.Workload = "ml/x" }), hizov1.ReasonNotFound},
 		"too long":         {b(func(b *hizov1.Binding) { b.MaxTtlSeconds = 25 * 3600 }), hizov1.ReasonInvalid},
 		"anybody's main branch": {b(func(b *hizov1.Binding) {
 			b.Issuer, b.Match = "github", match("ref", "refs/heads/main")
@@ -533,7 +534,7 @@ func TestIssuersAndBindings(t *testing.T) {
 		},
 		"a workload may not put": {
 			errOnly(c.login(nil).Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{
-				Binding: &hizov1.Binding{Name: "b", Issuer: "ci", Workload: "train", Match: match("a", "b")},
+				Binding: &hizov1.Binding{Name: "ml/b", Issuer: "ci", Workload: "ml/train", Match: match("a", "b")},
 			})), hizov1.ReasonPermissionDenied,
 		},
 	} {
@@ -601,7 +602,7 @@ func TestOutsidersSatisfyNoBinding(t *testing.T) {
 		{match("repository", "org/model"), tag("ref", `like "refs/tags/*"`), true},
 	} {
 		_, err := c.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-			Name: "b", Issuer: "github", Workload: "train", Match: a.match, Condition: a.condition,
+			Name: "ml/b", Issuer: "github", Workload: "ml/train", Match: a.match, Condition: a.condition,
 		}})
 		if (err == nil) != a.ok || err != nil && apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("%v %s: %v", a.match, a.condition, err)
@@ -616,7 +617,7 @@ func TestBindingIsTested(t *testing.T) {
 	c := startCI(t)
 	d := issuertest.NewTrustDomain(t, "prod.example")
 	c.issuer(&hizov1.Issuer{Name: "prod", Kind: "spiffe", Url: d.URL(), Keys: d.Bundle()})
-	c.bind(&hizov1.Binding{Name: "svid", Issuer: "prod", Workload: "train", Match: match("sub", d.URL()+"/train")})
+	c.bind(&hizov1.Binding{Name: "ml/svid", Issuer: "prod", Workload: "ml/train", Match: match("sub", d.URL()+"/train")})
 	for name, a := range map[string]struct {
 		binding, token string
 		matches        bool
@@ -637,10 +638,10 @@ func TestBindingIsTested(t *testing.T) {
 		},
 		"another issuer": {"svid", c.GitHub(c.audience, nil), false, "the binding's is spiffe://prod.example"},
 		"garbage":        {"main", "x", false, "readable: malformed"},
-		"JWT-SVID":       {"svid", d.JWT("/train", c.audience, time.Minute), true, "workload/train: is enabled"},
+		"JWT-SVID":       {"svid", d.JWT("/train", c.audience, time.Minute), true, "workload/ml/train: is enabled"},
 	} {
 		out, err := c.Engineer.Issuers().TestBinding(t.Context(),
-			&hizov1.TestBindingRequest{Name: a.binding, Token: a.token})
+			&hizov1.TestBindingRequest{Name: "ml/" + a.binding, Token: a.token})
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue

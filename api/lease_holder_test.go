@@ -38,7 +38,7 @@ func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 			l.Await("the end of the lease", func() bool { _, err := l.show(lease); return err != nil })
 		}, hizov1.ReasonNotFound},
 	} {
-		job := l.Workload(name, `permit (principal == Hizo::Workload::"`+name+
+		job := l.Workload("ml/"+name, `permit (principal == Hizo::Workload::"ml/`+name+
 			`", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
 		held, err := l.issue(ctx, job, "db")
 		l.must(nil, err)

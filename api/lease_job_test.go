@@ -18,7 +18,7 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 		l.Cluster.ID)}
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
 	c.bind(&hizov1.Binding{
-		Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"},
+		Name: "ml/jobs", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model"), Carry: []string{"job"},
 	})
 	job := func(id string) *apitest.Session { return c.login(map[string]any{"job": id}) }
 	l.must(l.issue(ctx, job("1"), "db"))
@@ -53,7 +53,7 @@ func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: "ml", Name: "train", Identities: []string{"train"},
+		Vault: "ml", Name: "train", Identities: []string{"ml/train"},
 	}))
 	got, err := l.issue(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/other"), l.train, "db")
 	l.must(nil, err)

@@ -104,8 +104,8 @@ func startLeases(t *testing.T) *leases {
 	l.pg.CreateLeaseAdmins(t, "admin", "maker", "boss")
 	l.putAdmin("pg-admin", "maker")
 	l.role()
-	l.train = l.Workload("train",
-		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
+	l.train = l.Workload("ml/train",
+		`permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
 	return l
 }
 
@@ -272,7 +272,7 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 		t.Fatalf("the leased user gets in: %v", err)
 	}
 	if got.State != "active" || got.Username != got.username || !strings.HasPrefix(got.username, "hizo_") ||
-		got.Principal != "workload/train" || got.AdminVersion == 0 {
+		got.Principal != "workload/ml/train" || got.AdminVersion == 0 {
 		t.Errorf("lease %+v", got.Lease)
 	}
 	records, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/db", Action: "lease"})
@@ -284,7 +284,7 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 		t.Fatalf("%d records of the lease, want that of its making and that of its release", len(last))
 	}
 	for _, r := range last[:2] { // records are ordered newest first
-		if r.GetPrincipal() != "workload/train" || !strings.Contains(r.GetDetail(), got.username) ||
+		if r.GetPrincipal() != "workload/ml/train" || !strings.Contains(r.GetDetail(), got.username) ||
 			r.GetReason() != "run 1" {
 			t.Errorf("record %+v", r)
 		}
@@ -327,7 +327,7 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 
 func leaseTakesARight(t *testing.T, l *leases) {
 	ctx := t.Context()
-	other := l.Workload("other", "")
+	other := l.Workload("ml/other", "")
 	if _, err := l.issue(ctx, other, "db"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a workload without a grant leases: %v", err)
 	}
@@ -362,7 +362,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 			t.Errorf("%s renews it: %v", name, err)
 		}
 	}
-	own, err := l.train.Leases().List(ctx, &hizov1.ListLeasesRequest{Identity: "workload/train"})
+	own, err := l.train.Leases().List(ctx, &hizov1.ListLeasesRequest{Identity: "workload/ml/train"})
 	if err != nil || len(own.GetLeases()) != 1 {
 		t.Errorf("one's own: %v, %v", own, err)
 	}
@@ -377,7 +377,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 	// unless a forbid policy denies that.
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "nightly"}))
 	l.must(l.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-		Vault: "ml", Name: "nightly", Add: []string{"train"},
+		Vault: "ml", Name: "nightly", Add: []string{"ml/train"},
 	}))
 	l.must(l.Engineer.Pipelines().SetVariables(ctx,
 		&hizov1.SetVariablesRequest{Vault: "ml", Name: "nightly", Set: []*hizov1.PipelineVariable{
@@ -419,7 +419,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		}
 	}
 	records, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{
-		Action: "lease.revoke", Principal: "workload/train",
+		Action: "lease.revoke", Principal: "workload/ml/train",
 	})
 	if err != nil || len(records.GetRecords()) != 3 {
 		t.Fatalf("%d records of the three, %v", len(records.GetRecords()), err)
@@ -436,7 +436,7 @@ func leasesEndWithTheirIdentity(t *testing.T, l *leases) {
 	ctx := t.Context()
 	for name, end := range map[string]func() error{
 		"identity": func() error {
-			_, err := l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Identity: "workload/train"})
+			_, err := l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Identity: "workload/ml/train"})
 			return err
 		},
 		"role": func() error {
@@ -462,7 +462,7 @@ func leasesEndWithTheirIdentity(t *testing.T, l *leases) {
 		l.awaitUsers()
 	}
 	l.mustIssue()
-	l.must(l.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "train"}))
+	l.must(l.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/train"}))
 	l.awaitUsers()
 }
 
@@ -579,7 +579,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	}
 	up := l.mustIssue()
 	second.Stop(t)
-	l.must(l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Identity: "workload/train"}))
+	l.must(l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Identity: "workload/ml/train"}))
 	l.awaitUsers()
 	l.Await("the lease at the server that is up to go", func() bool {
 		_, err := l.show(up.Id)
@@ -608,7 +608,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	if err != nil || len(irrevocable.GetLeases()) < 3 || irrevocable.GetLeases()[0].GetState() != "failed" {
 		t.Fatalf("failed leases %v, %v", irrevocable, err)
 	}
-	other := l.Workload("other", "")
+	other := l.Workload("ml/other", "")
 	if _, err := other.Leases().ListFailed(ctx,
 		&hizov1.ListFailedLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a workload sees failed leases: %v", err)

@@ -58,7 +58,7 @@ func TestSizesAndCounts_Slow(t *testing.T) {
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "x")
-	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	train := c.Workload("ml/train", `permit(principal, action == Hizo::Action::"inject", resource);`)
 	key, err := hybrid.NewKey()
 	if err != nil {
 		t.Fatal(err)
@@ -232,7 +232,7 @@ func TestRatesAndStreams(t *testing.T) {
 	}})
 	ctx := t.Context()
 	leader := c.Leader().ID
-	bob, train := c.User("bob"), c.Workload("train", "")
+	bob, train := c.User("bob"), c.Workload("ml/train", "")
 
 	t.Run("denials of one principal", func(t *testing.T) {
 		conn := hizov1.NewSecretServiceClient(dial(t, c, leader))
@@ -440,14 +440,15 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 		_, err1 := s.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: n})
 		_, err2 := s.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: n})
 		_, err3 := s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: n})
-		_, err4 := s.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: n})
+		_, err4 := s.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/" + n})
 		_, err5 := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 			Name: n, Text: "permit(principal, action == Hizo::Action::\"inject\", resource);",
 		})
 		_, err6 := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: n, Password: []byte("x")})
 		_, err7 := s.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: n})
 		_, err8 := s.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "user/" + n})
-		for i, err := range []error{err1, err2, err3, err4, err5, err6, err7, err8} {
+		_, err9 := s.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: n + "/train"})
+		for i, err := range []error{err1, err2, err3, err4, err5, err6, err7, err8, err9} {
 			if apitest.Reason(err) != hizov1.ReasonInvalid {
 				t.Errorf("name %q, call %d: %v", n, i+1, err)
 			}

@@ -106,7 +106,7 @@ func (f *filler) apply(n int, body func(i int) fsm.Body) {
 
 func (f *filler) workloads(n int) {
 	f.apply(n, func(i int) fsm.Body {
-		return &fsm.WorkloadPut{Workload: fsm.Workload{Name: padded(i, name.MaxWorkload)}}
+		return &fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/" + padded(i, name.MaxWorkload)}}
 	})
 }
 
@@ -148,7 +148,7 @@ func (f *filler) policies() {
 	keys, err := f.Leader().Keyring()
 	f.check(err)
 	cluster, _ := f.Leader().Store().Cluster()
-	text := strings.Repeat(`permit(principal == Hizo::Workload::"train", action, resource);`, policy.MaxStatements) +
+	text := strings.Repeat(`permit(principal == Hizo::Workload::"ml/train", action, resource);`, policy.MaxStatements) +
 		"\n//"
 	text += padded(0, policy.MaxText-len(text))
 	f.each(policy.MaxPolicies, func(i int) (err error) {
@@ -174,8 +174,8 @@ func (f *filler) federation() {
 	})
 	f.apply(fsm.MaxClaimBindings, func(i int) fsm.Body {
 		return &fsm.ClaimBindingPut{Binding: fsm.ClaimBinding{
-			Name: padded(i, 64), Issuer: padded(0, 64), Workload: padded(0, name.MaxWorkload), MaxTTL: 1000,
-			By:    "user/alice",
+			Name: "ml/" + padded(i, 64), Issuer: padded(0, 64), Workload: "ml/" + padded(0, name.MaxWorkload),
+			MaxTTL: 1000, By: "user/alice",
 			Match: []fsm.Claim{{Name: padded(0, 256), Value: padded(i, 1024)}},
 		}}
 	})
@@ -217,7 +217,7 @@ func (f *filler) rotations(n int) {
 func (f *filler) consumers(path string) {
 	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersPerPrincipal)
 	f.each(fsm.MaxConsumers, func(i int) error {
-		return f.propose("workload/"+padded(i/fsm.MaxConsumersPerPrincipal, name.MaxWorkload), &fsm.ConsumerPut{
+		return f.propose("workload/ml/"+padded(i/fsm.MaxConsumersPerPrincipal, name.MaxWorkload), &fsm.ConsumerPut{
 			ID: padded(i, fsm.MaxConsumerID), TTL: time.Hour.Milliseconds(),
 			Uses: []fsm.Use{{Vault: "ml", Path: path, Version: 1}},
 		})
@@ -270,5 +270,14 @@ func fillUpstreams(f *filler) {
 			Vault: "ml", Name: padded(i, name.MaxUpstream), Kind: "http", Secret: "db",
 			Options: fsm.TargetOptions{{Name: "a", Value: padded(0, 16383)}},
 		}
+	})
+}
+
+// fillShares creates the maximum number of shares that the vault ml can give.
+func fillShares(f *filler) {
+	f.Vault("hr")
+	f.apply(fsm.MaxShares, func(i int) fsm.Body {
+		n := fsm.ShareName{Vault: "ml", With: "hr", Kind: fsm.ShareSecret, Name: padded(i, name.MaxPath)}
+		return &fsm.Share{ShareName: n, By: "user/alice"}
 	})
 }

@@ -63,6 +63,10 @@ var fullLists = map[string]struct {
 		{"KeyService.ListKeyRotations", "vaults", "{}", fsm.MaxKeys - otherKeys},
 		{"KeyService.ListKeyRotations", "rotations", "{}", fsm.MaxKeys - otherKeys - 1},
 	}},
+	"shares": {fillShares, []fullList{
+		{"VaultService.ListShares", "shares", "{}", fsm.MaxShares},
+		{"VaultService.ListShares", "shares", `{"vault": "hr"}`, fsm.MaxShares},
+	}},
 	"secrets": {fillSecrets, []fullList{
 		{"SecretService.List", "items", inML, 2500 + 1},
 		{"SecretService.ListInjectable", "secrets", "{}", 2500 + 1},
@@ -97,12 +101,16 @@ var fullLists = map[string]struct {
 var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
+	"fsm.MaxAllowed, and a few warnings": "Vault.allow DelegateResponse.warnings",
+	"the groups of one login":            "WhoAmIResponse.groups",
+	"fsm.MaxVaultRoles in each vault":    "WhoAmIResponse.vault_roles Identity.vault_roles",
+
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
 		GetOverviewResponse.hidden StatusResponse.problems
 		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "GetSinksResponse.sinks GetSinksResponse.changes Sink.options",
 	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",
-	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
+	"there are five roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Upstream.options Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
@@ -209,8 +217,8 @@ func (f *filler) read(l fullList) (items []string, err error) {
 	f.check(protojson.Unmarshal([]byte(l.request), request))
 	caller := f.Engineer
 	if m.Name() == "ListInjectable" {
-		caller = f.Workload("train",
-			`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+		caller = f.Workload("ml/train",
+			`permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	}
 	for len(items) <= l.want {
 		page := f.message(m.Output())
@@ -257,10 +265,10 @@ func turnPage(request, page proto.Message) bool {
 }
 
 func fillPolicies(f *filler) {
-	f.check(errOf(f.Engineer.Identities().CreateWorkload(f.t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"})))
+	f.check(errOf(f.Engineer.Identities().CreateWorkload(f.t.Context(), &hizov1.CreateWorkloadRequest{Name: "ml/train"})))
 	f.policies()
 	e, err := f.Engineer.Policies().Explain(f.t.Context(), &hizov1.ExplainRequest{
-		Principal: "workload/train", Action: "inject", Resource: "ml/db",
+		Principal: "workload/ml/train", Action: "inject", Resource: "ml/db",
 	})
 	if rest := fmt.Sprintf("and %d more",
 		policy.MaxPolicies*policy.MaxStatements-1000); !slices.Contains(e.GetPolicies(), rest) {

@@ -36,25 +36,30 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Secret", "Fields", `"refs":[{"vault":"ml","path":"db"},{"vault":"ml","path":"x"}]`, "secret ml/x"},
 	{"Secret", "Put", `"vault":"x","path":"db","allow_empty":true`, "vault x"},
 	{"Secret", "List", `"vault":"x"`, "vault x"},
+	{"Vault", "Delegate", `"name":"x"`, "vault x"},
+	{"Vault", "AddShare", `"resource":"ml/db","with":"x"`, "vault x"},
+	{"Vault", "RemoveShare", `"resource":"ml/db","with":"x"`, "share of hizo://ml/db with x"},
+	{"Identity", "CreateWorkload", `"name":"x/train"`, "vault x"},
+	{"Identity", "GrantRole", `"name":"alice","role":"Writer","vault":"x"`, "vault x"},
 	{"Identity", "DisableUser SetPassword", `"name":"x"`, "user x"},
 	{"Identity", "GrantRole", `"name":"x","role":"Auditor"`, "user x"},
 	{"Identity", "RevokeRole", `"name":"alice","role":"PipelineOwner"`, "role PipelineOwner of user/alice"},
-	{"Identity", "DisableWorkload", `"name":"x"`, "workload x"},
-	{"Identity", "CreateSecretID", `"workload":"x"`, "workload x"},
+	{"Identity", "DisableWorkload", `"name":"ml/x"`, "workload ml/x"},
+	{"Identity", "CreateSecretID", `"workload":"ml/x"`, "workload ml/x"},
 	{"Identity", "Get", `"principal":"user/x"`, "user/x"},
-	{"Identity", "Stop", `"principal":"workload/x"`, "workload x"},
+	{"Identity", "Stop", `"principal":"workload/ml/x"`, "workload ml/x"},
 	{"Identity", "ListGrants", `"principal":"x"`, "user x"},
 	{"Identity", "RevokeGrant", `"user":"alice","grant":"policy/x"`, "policy/x"},
-	{"Identity", "IssueCertificate", `"principal":"workload/x","csr":"$CSR"`, "workload x"},
+	{"Identity", "IssueCertificate", `"principal":"workload/ml/x","csr":"$CSR"`, "workload ml/x"},
 	{"Policy", "GetPolicy DeletePolicy", `"name":"x"`, "policy x"},
 	{"Policy", "Who", `"resource":"ml/x"`, "secret ml/x"},
 	{"Cluster", "Quarantine Remove Promote Demote TransferLeader", `"node":"x"`, "node x"},
 	{"Cluster", "Approve", `"node":"x","key_fingerprint":"` + strings.Repeat("0", 64) + `"`, "node x"},
 	{"Cluster", "Attest", `"node":"x","roots_pem":"$CA"`, "node x"},
 	{"Issuer", "GetIssuer DeleteIssuer", `"name":"x"`, "issuer x"},
-	{"Issuer", "GetBinding DeleteBinding TestBinding", `"name":"x"`, "binding x"},
+	{"Issuer", "GetBinding DeleteBinding TestBinding", `"name":"ml/x"`, "binding ml/x"},
 	{
-		"Issuer", "PutBinding", `"binding":{"name":"b","issuer":"x","workload":"train","match":[{"name":"a"}]}`,
+		"Issuer", "PutBinding", `"binding":{"name":"ml/b","issuer":"x","workload":"train","match":[{"name":"a"}]}`,
 		"issuer x",
 	},
 	{"Key", "RotateVault", `"vault":"x"`, "vault x"},
@@ -70,7 +75,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 		`"vault":"ml","name":"x"`, "pipeline ml/x",
 	},
 	{"Pipeline", "CreatePipeline", `"vault":"x","name":"p"`, "vault x"},
-	{"Pipeline", "SetIdentities", `"vault":"ml","name":"train","add":["x"]`, "workload x"},
+	{"Pipeline", "SetIdentities", `"vault":"ml","name":"train","add":["x"]`, "workload ml/x"},
 	{"Pipeline", "SetUsers", `"vault":"ml","name":"train","users":["x"]`, "user/x"},
 	{"Pipeline", "SetVariables", `"vault":"ml","name":"train","unset":["X"]`, "variable X"},
 	{
@@ -104,10 +109,11 @@ var missingObjects = []struct{ service, methods, request, want string }{
 // reason for the exception.
 var otherNamedMethods = map[string]string{
 	"logins do not disclose what exists": "Auth.Login Auth.LoginWorkload Auth.LoginToken Auth.LoginSPIFFE Auth.Enroll",
-	"the name is that of a new object": `Vault.CreateVault Identity.CreateUser Identity.CreateWorkload Policy.PutPolicy
+	"the name is that of a new object": `Vault.CreateVault Identity.CreateUser Policy.PutPolicy
 		Cluster.Init Cluster.CreateJoinToken Lease.PutRole Upstream.PutUpstream`,
 	"the name is a filter": `Audit.Search Audit.Who Audit.What Policy.Explain Identity.RevokeTokens Lease.ListRoles
-		Pipeline.ListPipelines Rotation.List`,
+		Pipeline.ListPipelines Rotation.List Vault.ListShares Identity.ListUsers Identity.ListWorkloads
+		Identity.ListRoles Issuer.ListBindings`,
 }
 
 // workloadMethods lists the RPCs in missingObjects that the workload train calls.
@@ -133,7 +139,7 @@ func TestNotFoundNamesTheObject(t *testing.T) {
 	})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "value")
-	job := c.Workload("train", `permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"connect",
+	job := c.Workload("ml/train", `permit (principal == Hizo::Workload::"ml/train", action in [Hizo::Action::"connect",
 		Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
 	must(c.Engineer.Pipelines().CreatePipeline(t.Context(), &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train"}))
 

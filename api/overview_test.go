@@ -56,7 +56,7 @@ func TestOverviewNamesAPipelineThatCannotRun(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)
 	f.Put("ml", "db", "password", "hunter2")
-	f.Workload("train", "")
+	f.Workload("ml/train", "")
 	p := &pipelines{Cluster: f.Cluster, t: t, owner: f.Engineer}
 	expect := func(when string, want bool) {
 		t.Helper()
@@ -81,7 +81,7 @@ func TestFindListsEachAllowedNameOnce(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)
 	f.Vault("ml-eu") // sorts before "ml/"
-	want := []string{"workload/train"}
+	want := []string{"workload/ml/train"}
 	for i := range 450 {
 		want = append(want, fmt.Sprintf("%s/train/%03d", []string{"ml-eu", "ml"}[i/225], i))
 	}
@@ -90,8 +90,8 @@ func TestFindListsEachAllowedNameOnce(t *testing.T) {
 		f.Put(vault, path, "password", "hunter2")
 		return nil
 	})
-	train := f.Workload("train",
-		`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"list", resource == Hizo::Vault::"ml");`)
+	train := f.Workload("ml/train",
+		`permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"list", resource == Hizo::Vault::"ml");`)
 	for _, test := range []struct {
 		as   *apitest.Session
 		text string

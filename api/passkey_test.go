@@ -69,7 +69,7 @@ func TestStolenCookie(t *testing.T) {
 	swapped.token = c.Engineer.Token
 	endsWith(t, "a token as a cookie", webReveal("db", "password", 0)(swapped), "Unauthenticated")
 
-	c.Workload("train", "")
+	c.Workload("ml/train", "")
 	secrets, people, nodes := hizov1.NewSecretServiceClient, hizov1.NewIdentityServiceClient,
 		hizov1.NewClusterServiceClient
 	type (
@@ -92,7 +92,7 @@ func TestStolenCookie(t *testing.T) {
 			"seal":   webCallOf(nodes, C.Seal, &hizov1.SealRequest{}),
 			"remove": webCallOf(nodes, C.Remove, &hizov1.RemoveRequest{Node: "n1"}),
 			"policy": webPolicy(
-				`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource);`),
+				`permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource);`),
 			"link": webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.CreateLink,
 				&hizov1.CreateLinkRequest{User: "alice", CodeHash: make([]byte, 32), Account: true}),
 		},
@@ -103,7 +103,7 @@ func TestStolenCookie(t *testing.T) {
 			"password": webCallOf(people, I.SetPassword, &hizov1.SetPasswordRequest{
 				Name: "alice", Password: []byte("a password of the thief"),
 			}),
-			"secret id": webCallOf(people, I.CreateSecretID, &hizov1.CreateSecretIDRequest{Workload: "train"}),
+			"secret id": webCallOf(people, I.CreateSecretID, &hizov1.CreateSecretIDRequest{Workload: "ml/train"}),
 			"renew":     webCallOf(hizov1.NewAuthServiceClient, hizov1.AuthServiceClient.Renew, &hizov1.RenewRequest{}),
 		},
 		"shows one field":      {"all fields": webReveal("db", "", 0)},

@@ -38,7 +38,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 			"hizo://ml/none#password", "denied", "does not exist",
 		}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "denied", "deleted"},
 		{
-			"hizo://ml/hidden#password", "denied", "fence forbids it to workload/train",
+			"hizo://ml/hidden#password", "denied", "fence forbids it to workload/ml/train",
 		}, {"hizo://ml/guarded#password", "depends", "fence"},
 		{"", "depends", "bring"}, {kept, "expires", "again"},
 	} {
@@ -53,7 +53,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 	p.mustSet("train", "*=hizo://ml/twin#*")
 	expect("denied", "both")
 
-	other := p.Workload("other", fmt.Sprintf(mayInject, "other", "db"))
+	other := p.Workload("ml/other", fmt.Sprintf(mayInject, "other", "db"))
 	for _, as := range []*apitest.Session{p.train, p.train, other} {
 		if _, err := fetch(ctx, as, encrypted("NEW", kept)); err == nil {
 			t.Fatal("an undeclared variable opened")
@@ -68,7 +68,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		t.Errorf("rejections: %v", r)
 	}
 	if len(got.Consumers) != 1 || len(got.Runs) == 0 || strings.Contains(got.String(), other.Principal) {
-		t.Errorf("want the runs and the consumer of workload/train alone: %v", got)
+		t.Errorf("want the runs and the consumer of workload/ml/train alone: %v", got)
 	}
 	for _, as := range []*apitest.Session{p.audit, other} {
 		if _, err := as.Pipelines().Check(ctx, req); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
@@ -88,29 +88,29 @@ func TestWhoCanGetAValue(t *testing.T) {
 	must(p.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{
 		Vault: "ml", Name: "train", Users: []string{"olga"},
 	}))
-	p.Workload("ci", "")
-	p.Workload("idle", "")
-	p.Workload("off", fmt.Sprintf(mayInject, "off", "db"))
-	must(p.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "off"}))
+	p.Workload("ml/ci", "")
+	p.Workload("ml/idle", "")
+	p.Workload("ml/off", fmt.Sprintf(mayInject, "off", "db"))
+	must(p.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/off"}))
 	must(p.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "draft",
-		Text: `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { principal.name == "ci" && context.claims.hasTag("ref") };`,
+		Text: `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { principal.name == "ml/ci" && context.claims.hasTag("ref") };`,
 	}))
-	const alice, olga, ci, train = "user/alice SecurityEngineer[];", "user/olga ml/train[];", "workload/ci draft[draft];", "workload/train ml/train[];"
-	const forbid = `forbid(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource)`
+	const alice, olga, ci, train = "user/alice SecurityEngineer[];", "user/olga ml/train[];", "workload/ml/ci draft[draft];", "workload/ml/train ml/train[];"
+	const forbid = `forbid(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource)`
 	for _, tt := range []struct{ field, action, name, text, want string }{
 		{field: "#user", want: alice + ci},
 		{action: "reveal", want: alice},
 		{name: "draft", want: "loses" + ci + alice + olga + train},
 		{text: forbid + ";", want: "loses" + train + alice + olga + ci},
 		{
-			text: forbid + ` when { context.method == "jwt" };`, want: "conditionsworkload/train ml/train[draft-2];" +
+			text: forbid + ` when { context.method == "jwt" };`, want: "conditionsworkload/ml/train ml/train[draft-2];" +
 				alice + olga + ci,
 		},
-		{text: fmt.Sprintf(mayInject, "idle", "db"), want: "gainsworkload/idle draft-2[];" + alice + olga + ci + train},
+		{text: fmt.Sprintf(mayInject, "idle", "db"), want: "gainsworkload/ml/idle draft-2[];" + alice + olga + ci + train},
 		{
 			text: fmt.Sprintf(mayInject, "train", "db"),
-			want: "addedworkload/train draft-2[];" + alice + olga + ci + train,
+			want: "addedworkload/ml/train draft-2[];" + alice + olga + ci + train,
 		},
 		{want: alice + olga + ci + train}, // the earlier queries with a draft did not store it
 		{field: "#usr", want: hizov1.ReasonNotFound},

@@ -43,8 +43,8 @@ func (p *pipelines) rejected(what string, as *apitest.Session, r inject.Request,
 // rejection.
 func testEncryptedVariablesAreBoundToTheirTarget(t *testing.T, p *pipelines) {
 	ctx := t.Context()
-	fork := p.Workload("fork", "")
-	outsider := p.Workload("outsider", "")
+	fork := p.Workload("ml/fork", "")
+	outsider := p.Workload("ml/outsider", "")
 	p.create("fork", "fork")
 	for _, pipeline := range []string{"train", "fork"} {
 		p.mustSet(pipeline, "A", "B", "REF=hizo://ml/db#password")
@@ -69,7 +69,7 @@ func testEncryptedVariablesAreBoundToTheirTarget(t *testing.T, p *pipelines) {
 	p.rejected("a replay under another pipeline", fork, encrypted("A", a), denied,
 		"not encrypted to a key of the pipeline ml/fork")
 	p.rejected("a fork's configuration, run by an identity of no pipeline", outsider, encrypted("A", a), denied,
-		"workload/outsider runs no pipeline")
+		"workload/ml/outsider runs no pipeline")
 	p.rejected("a variable that is not declared", p.train, encrypted("C", p.encrypt("train", "C", "x")), denied,
 		"declares no variable C")
 	p.rejected("a variable that is a reference", p.train, encrypted("REF", p.encrypt("train", "REF", "x")), denied,
@@ -79,7 +79,7 @@ func testEncryptedVariablesAreBoundToTheirTarget(t *testing.T, p *pipelines) {
 	p.rejected("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied,
 		"permission denied: user/olga cannot run a pipeline: a user receives values only as a pipeline")
 	p.rejected("an identity of no pipeline that asks for it", outsider, inject.Request{Pipeline: true}, denied,
-		"workload/outsider runs no pipeline")
+		"workload/ml/outsider runs no pipeline")
 
 	// Decryption always uses the caller's pipeline. A value that is encrypted to the caller's key
 	// but names another pipeline is rejected.
@@ -394,7 +394,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	}
 	const denied = hizov1.ReasonPermissionDenied
 	p.rejected("before it is granted", p.train, ref("password", 0), denied,
-		"permission denied: workload/train cannot inject ml/db")
+		"permission denied: workload/ml/train cannot inject ml/db")
 	p.mustSet("train", "DB_PASSWORD=hizo://ml/db#password")
 	if got, err := fetch(ctx, p.train, ref("password", 0)); err != nil ||
 		string(got.Values[0].Value.Reveal()) != "second" {
@@ -402,12 +402,12 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	}
 	p.rejected("another version than granted", p.train, ref("password", 1), denied, "cannot inject")
 	p.rejected("another field than granted", p.train, ref("user", 0), denied, "cannot inject")
-	other := p.Workload("other", "")
+	other := p.Workload("ml/other", "")
 	p.rejected("another workload", other, ref("password", 0), denied, "cannot inject")
 	p.rejected("a user with every right", p.Engineer, ref("password", 0), denied,
 		"a user receives values only as a pipeline")
-	free := p.Workload("free",
-		`permit (principal == Hizo::Workload::"free", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	free := p.Workload("ml/free",
+		`permit (principal == Hizo::Workload::"ml/free", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	if _, err := fetch(ctx, free, ref("password", 0)); err != nil {
 		t.Errorf("by a policy, without a pipeline: %v", err)
 	}
@@ -424,7 +424,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	}
 	must(p.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "freeze",
-		Text: `forbid(principal == Hizo::Workload::"train", action in [Hizo::Action::"inject", Hizo::Action::"open"], resource in Hizo::Vault::"ml");`,
+		Text: `forbid(principal == Hizo::Workload::"ml/train", action in [Hizo::Action::"inject", Hizo::Action::"open"], resource in Hizo::Vault::"ml");`,
 	}))
 	p.rejected("frozen", p.train, inject.Request{Pipeline: true}, denied, "forbidden by policy freeze")
 	p.mustSet("train", "A")
@@ -439,22 +439,22 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	p.rejected("taken away", p.train, ref("password", 0), denied, "cannot inject")
 	p.mustSet("train", "DB_PASSWORD=hizo://ml/db#password")
 	must(p.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-		Vault: "ml", Name: "train", Remove: []string{"train"},
+		Vault: "ml", Name: "train", Remove: []string{"ml/train"},
 	}))
 	p.rejected("no longer its identity", p.train, ref("password", 0), denied, "cannot inject")
 	p.rejected("no longer its identity, all", p.train, inject.Request{Pipeline: true}, denied, "runs no pipeline")
 	explained, err := p.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
-		Principal: "workload/train", Action: "inject", Resource: "ml/db",
+		Principal: "workload/ml/train", Action: "inject", Resource: "ml/db",
 	})
 	if err != nil || explained.GetAllowed() ||
 		!strings.Contains(strings.Join(explained.GetMissing(), " "), "hizo pipeline env set") {
 		t.Errorf("explained as %v, %v", explained, err)
 	}
 	must(p.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-		Vault: "ml", Name: "train", Add: []string{"workload/train"},
+		Vault: "ml", Name: "train", Add: []string{"workload/ml/train"},
 	}))
 	if explained, err = p.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
-		Principal: "workload/train", Action: "inject", Resource: "ml/db",
+		Principal: "workload/ml/train", Action: "inject", Resource: "ml/db",
 	}); err != nil || !explained.GetAllowed() {
 		t.Errorf("explained as %v, %v", explained, err)
 	}
@@ -464,7 +464,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 // variables it has, and which secrets it references.
 func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 	ctx := t.Context()
-	p.Workload("mine", "")
+	p.Workload("ml/mine", "")
 	p.mustSet("train", "REF=hizo://ml/db#password", "A")
 	if err := p.set(p.owner, "train", "A"); err != nil {
 		t.Errorf("an owner sets an encrypted variable: %v", err)
@@ -484,13 +484,13 @@ func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 			Vault: "ml", Name: "train", Unset: []string{"REF"},
 		})),
 		"an identity": errorOf(pipelines.SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-			Vault: "ml", Name: "mine", Add: []string{"mine"},
+			Vault: "ml", Name: "mine", Add: []string{"ml/mine"},
 		})),
 		"an identity at once": errorOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-			Vault: "ml", Name: "mine2", Identities: []string{"mine"},
+			Vault: "ml", Name: "mine2", Identities: []string{"ml/mine"},
 		})),
 		"an identity taken away": errorOf(pipelines.SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-			Vault: "ml", Name: "train", Remove: []string{"train"},
+			Vault: "ml", Name: "train", Remove: []string{"ml/train"},
 		})),
 		"values kept offline": errorOf(pipelines.SetOffline(ctx,
 			&hizov1.SetOfflineRequest{Vault: "ml", Name: "train", Seconds: 60})),
@@ -512,12 +512,12 @@ func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 	}{
 		"an identity of another pipeline": {
 			errorOf(p.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-				Vault: "ml", Name: "mine", Add: []string{"train"},
+				Vault: "ml", Name: "mine", Add: []string{"ml/train"},
 			})), hizov1.ReasonExists,
 		},
 		"an identity that is not there": {
 			errorOf(p.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-				Vault: "ml", Name: "mine", Add: []string{"nobody"},
+				Vault: "ml", Name: "mine", Add: []string{"ml/nobody"},
 			})), hizov1.ReasonNotFound,
 		},
 		"a user as identity": {
@@ -629,7 +629,7 @@ func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 		}, "cannot inject"},
 		{"an identity", all, func() error {
 			return errorOf(pipelines.SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-				Vault: "ml", Name: "train", Remove: []string{"train"},
+				Vault: "ml", Name: "train", Remove: []string{"ml/train"},
 			}))
 		}, "runs no pipeline"},
 		{"the variable", all, func() error {
@@ -645,7 +645,7 @@ func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 	} {
 		p.mustSet("train", "DB=hizo://ml/db#password", "A")
 		if _, err := pipelines.SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
-			Vault: "ml", Name: "train", Add: []string{"train"},
+			Vault: "ml", Name: "train", Add: []string{"ml/train"},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -709,7 +709,7 @@ func testForgedPipelinesGrantNothing(t *testing.T, p *pipelines) {
 		t.Error("a forged pipeline was taken over into an authentic one")
 	}
 	p.Await("the attempts on record", func() bool {
-		return slices.ContainsFunc(p.newest("workload/train", 10), func(r *hizov1.AuditRecord) bool {
+		return slices.ContainsFunc(p.newest("workload/ml/train", 10), func(r *hizov1.AuditRecord) bool {
 			return r.GetAction() == "authorize" && r.GetDecision() == "failed" &&
 				strings.Contains(r.GetDetail(), "changed outside the cluster")
 		})

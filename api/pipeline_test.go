@@ -19,7 +19,7 @@ import (
 )
 
 // pipelines is a cluster with the vault ml, the secret ml/db (password, user) and the pipeline
-// ml/train, which workload/train runs.
+// ml/train, which workload/ml/train runs.
 type pipelines struct {
 	*apitest.Cluster
 	t     *testing.T
@@ -38,7 +38,7 @@ func startPipelines(t *testing.T) *pipelines {
 	p.Cluster = c
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "hunter2")
-	p.train = c.Workload("train", "")
+	p.train = c.Workload("ml/train", "")
 	p.owner = c.User("olga", "PipelineOwner")
 	p.audit = c.User("audrey", "Auditor")
 	return p
@@ -193,15 +193,15 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 	}
 	want := map[string]string{"DB_PASSWORD": "hunter2", "HF_TOKEN": "hf_123", "KEPT": "kept value"}
 	if fmt.Sprint(variables(got)) != fmt.Sprint(want) || got.Pipeline != "ml/train" ||
-		got.Principal != "workload/train" {
+		got.Principal != "workload/ml/train" {
 		t.Errorf("got %v of %s for %s", variables(got), got.Pipeline, got.Principal)
 	}
 	if !slices.Equal(got.Missing, []string{"API_KEY"}) {
 		t.Errorf("missing %v", got.Missing)
 	}
 	// Each value has its own audit record, which names the variable.
-	for i, r := range p.newest("workload/train", 3) {
-		if r.GetPrincipal() != "workload/train" || r.GetDecision() != "allowed" || r.GetReason() != "run 7" ||
+	for i, r := range p.newest("workload/ml/train", 3) {
+		if r.GetPrincipal() != "workload/ml/train" || r.GetDecision() != "allowed" || r.GetReason() != "run 7" ||
 			!slices.Equal(r.GetPolicies(), []string{"shipped/granted-to-pipeline"}) {
 			t.Errorf("record %d: %v", i, r)
 		}
@@ -239,7 +239,7 @@ func testPipelineWithoutValues(t *testing.T, p *pipelines) {
 	if err != nil || got.Pipeline != "ml/train" || len(got.Variables) != 0 {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if r := p.newest("workload/train", 1)[0]; r.GetAction() != "open" || r.GetResource() != "ml/train" ||
+	if r := p.newest("workload/ml/train", 1)[0]; r.GetAction() != "open" || r.GetResource() != "ml/train" ||
 		r.GetDetail() != "no values" {
 		t.Errorf("record %v", r)
 	}

@@ -17,7 +17,7 @@ func TestPolicies(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "x")
 	c.Put("ml", "db/other", "password", "x")
-	train := c.Workload("train", "")
+	train := c.Workload("ml/train", "")
 	bob := c.User("bob")
 	inject := func(path string) string {
 		_, err := train.Secrets().Inject(ctx, &hizov1.InjectRequest{
@@ -36,11 +36,11 @@ func TestPolicies(t *testing.T) {
 	if got := inject("db/main"); got != hizov1.ReasonPermissionDenied {
 		t.Errorf("without a policy: %q", got)
 	}
-	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || out.GetAllowed() ||
+	if out, r := explain(c.Engineer, "workload/ml/train", "inject", "ml/db/main"); r != "" || out.GetAllowed() ||
 		len(out.GetMissing()) == 0 {
 		t.Errorf("explain: %v %s", out, r)
 	}
-	const text = `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`
+	const text = `permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`
 	put, err := p.PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "train", Text: text})
 	if err != nil || put.GetBy() != "user/alice" {
 		t.Fatalf("%v, %v", put, err)
@@ -51,7 +51,7 @@ func TestPolicies(t *testing.T) {
 	if got := inject("db/other"); got != hizov1.ReasonPermissionDenied {
 		t.Errorf("another secret: %q", got)
 	}
-	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || !out.GetAllowed() ||
+	if out, r := explain(c.Engineer, "workload/ml/train", "inject", "ml/db/main"); r != "" || !out.GetAllowed() ||
 		!slices.Contains(out.GetPolicies(), "train") {
 		t.Errorf("explain: %v %s", out, r)
 	}
@@ -93,8 +93,8 @@ func TestPolicies(t *testing.T) {
 	}
 
 	for text, where := range map[string]string{
-		"permit(principal, action, resource)":                                                                 "line 1",
-		`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`:           "upper-case",
+		"permit(principal, action, resource)": "line 1",
+		`permit(principal == Hizo::Workload::"ml/Train", action == Hizo::Action::"inject", resource);`:        "upper-case",
 		"permit(principal, action == Hizo::Action::\"inject\", resource)\nwhen { context.color == \"red\" };": "color",
 	} {
 		if _, err := p.PutPolicy(ctx, &hizov1.PutPolicyRequest{

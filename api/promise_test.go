@@ -61,8 +61,8 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	bob := c.User("bob")
-	train := c.Workload("train",
-		`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	train := c.Workload("ml/train",
+		`permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	key, err := hybrid.NewKey()
 	if err != nil {
 		t.Fatal(err)
@@ -278,11 +278,11 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	if v, err := put(ctx, "two"); err != nil || v != 2 {
 		t.Fatalf("next: %d, %v", v, err)
 	}
-	if _, err := c.Engineer.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
+	if _, err := c.Engineer.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/train"}); err != nil {
 		t.Fatal(err)
 	}
 	twice := client.WithRequestID(ctx, client.NewRequestID())
-	first, err := c.Engineer.Identities().CreateSecretID(twice, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	first, err := c.Engineer.Identities().CreateSecretID(twice, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: "ml", Name: "job", Identities: []string{"train"},
+		Vault: "ml", Name: "job", Identities: []string{"ml/train"},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -315,7 +315,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	if v, err := put(once, "one"); err != nil || v != 1 {
 		t.Errorf("retry at the next leader: %d, %v; want version 1", v, err)
 	}
-	again, err := c.Engineer.Identities().CreateSecretID(twice, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	again, err := c.Engineer.Identities().CreateSecretID(twice, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil || again.GetSecretId() != first.GetSecretId() || again.GetExpiresUnix() != first.GetExpiresUnix() {
 		t.Errorf("a retried secret id is another one, or %v", err)
 	}
@@ -371,7 +371,7 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 		"Auditor":          {c.User("anna", "Auditor"), false, false},
 		"PipelineOwner":    {c.User("paul", "PipelineOwner"), false, false},
 		"no role":          {c.User("bob"), false, false},
-		"workload":         {c.Workload("train", ""), false, true},
+		"workload":         {c.Workload("ml/train", ""), false, true},
 	}
 	for what, w := range who {
 		t.Run(what, func(t *testing.T) {
@@ -409,7 +409,7 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 				return
 			}
 			value, err := inject.OpenValue(from, target, in.GetValues()[0].GetSealed())
-			if err != nil || string(value.Reveal()) != "hunter2" || target.Principal != "workload/train" {
+			if err != nil || string(value.Reveal()) != "hunter2" || target.Principal != "workload/ml/train" {
 				t.Errorf("the injected value does not open: %v", err)
 			}
 		})
@@ -428,7 +428,7 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	}
 	for _, want := range []string{
 		"user/eve inject", "user/olga reveal", "user/olga inject", "user/anna reveal", "user/paul inject",
-		"user/bob reveal", "workload/train reveal",
+		"user/bob reveal", "workload/ml/train reveal",
 	} {
 		if denials[want] != 1 {
 			t.Errorf("%s: %d records, want 1", want, denials[want])
@@ -493,7 +493,7 @@ func TestRetryBehindARevocation(t *testing.T) {
 	eve := p.User("eve", "SecurityEngineer")
 	once := client.WithRequestID(t.Context(), client.NewRequestID())
 	ask := func() (*hizov1.CreateSecretIDResponse, error) {
-		return eve.Identities().CreateSecretID(once, &hizov1.CreateSecretIDRequest{Workload: "train"})
+		return eve.Identities().CreateSecretID(once, &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	}
 	if _, err := ask(); err != nil {
 		t.Fatal(err)

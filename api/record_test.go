@@ -43,10 +43,10 @@ func TestDenialsAreAudited(t *testing.T) {
 		Encrypted:  []inject.EncryptedVariable{{Name: "A", Text: a}, {Name: "B", Text: b}},
 	})
 	if apitest.Reason(err) != hizov1.ReasonPermissionDenied ||
-		!strings.Contains(err.Error(), "permission denied: workload/train cannot run pipeline ml/train: variable B: ") {
+		!strings.Contains(err.Error(), "permission denied: workload/ml/train cannot run pipeline ml/train: variable B: ") {
 		t.Errorf("a value of another variable: %v", err)
 	}
-	expect("a value that does not open", told("workload/train", 3), []string{
+	expect("a value that does not open", told("workload/ml/train", 3), []string{
 		"inject ml/db failed [shipped/granted-to-pipeline] field password: rejected together with another",
 		"open ml/train failed [shipped/granted-to-pipeline] variable A: rejected together with another",
 		"open ml/train denied [] variable B: variable B: ",

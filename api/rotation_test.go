@@ -122,7 +122,7 @@ func TestRetirementWaits(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
 	job := train.Consumer(client.ConsumerConfig{ID: "job", TTL: time.Hour})
 	if err := job.Use(ctx, map[string]uint32{"ml/db": 1}); err != nil {
 		t.Fatal(err)

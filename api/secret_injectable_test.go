@@ -31,12 +31,14 @@ func TestInjectableSecrets(t *testing.T) {
 			c.Put(vault, path, "f", "x")
 		}
 	}
-	const injects = `(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource `
-	train := c.Workload("train", `permit `+injects+`in Hizo::Vault::"ml-2"); forbid `+injects+
+	c.Share("ml-2", "ml")
+	c.Share("web", "ml")
+	const injects = `(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource `
+	train := c.Workload("ml/train", `permit `+injects+`in Hizo::Vault::"ml-2"); forbid `+injects+
 		`== Hizo::Secret::"ml-2/b");
 		permit `+injects+`== Hizo::Secret::"web/a");`)
 	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-		Vault: "ml", Name: "train", Identities: []string{"train"},
+		Vault: "ml", Name: "train", Identities: []string{"ml/train"},
 	}))
 	grant := func(ref string) {
 		must(c.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
@@ -44,10 +46,10 @@ func TestInjectableSecrets(t *testing.T) {
 		}))
 	}
 	grant("hizo://ml/c#f")
-	byPath := c.Workload("eval",
-		`permit (principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource) when { resource.path == "b" };`)
+	byPath := c.Workload("ml/eval",
+		`permit (principal == Hizo::Workload::"ml/eval", action == Hizo::Action::"inject", resource) when { resource.path == "b" };`)
 	for who, want := range map[*apitest.Session]string{
-		train: "ml/c@1 ml-2/a@1 ml-2/c@1 web/a@1", byPath: "ml/b@1 ml-2/b@1 web/b@1", c.Workload("idle", ""): "",
+		train: "ml/c@1 ml-2/a@1 ml-2/c@1 web/a@1", byPath: "ml/b@1 ml-2/b@1 web/b@1", c.Workload("ml/idle", ""): "",
 	} {
 		var got []string
 		for after, more := "", true; more; more = after != "" {

@@ -199,7 +199,7 @@ func TestForgedStateGrantsNothing(t *testing.T) {
 	if _, err := bob.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main"}); err == nil {
 		t.Error("a forged role revealed a value")
 	}
-	train := c.Workload("train", "")
+	train := c.Workload("ml/train", "")
 	forge(&fsm.PolicyPut{Policy: fsm.Policy{
 		Name: "forged", Text: `permit(principal, action == Hizo::Action::"inject", resource);`, MAC: make([]byte, 32),
 	}})

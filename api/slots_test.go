@@ -203,7 +203,7 @@ func TestUnprivilegedPrincipalCannotFillTheLog(t *testing.T) {
 			&hizov1.RevealRequest{Vault: "ml", Path: "db"}))
 	}
 	bob, operator := c.User("bob"), c.User("olga", "Operator")
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
 	if _, _, err := opened(t, train.Client, secretFilter("db")); err != nil { // uses a permission
 		t.Fatal(err)
 	}

@@ -40,7 +40,7 @@ func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 	rejected := false
 	for range 30 {
 		_, err := attacker.LoginWorkload(client.WithRequestID(ctx, client.NewRequestID()), &hizov1.LoginWorkloadRequest{
-			Workload: "train", SecretId: guess, ClientKey: apitest.ClientKey(),
+			Workload: "ml/train", SecretId: guess, ClientKey: apitest.ClientKey(),
 		})
 		rejected = rejected || reasonOf(err) == hizov1.ReasonRateLimited
 	}

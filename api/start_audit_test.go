@@ -25,7 +25,7 @@ func TestEveryReaderSeesTheValuesOfAStart(t *testing.T) {
 	s := &starts{pipelines: &pipelines{t: t}, idp: issuertest.New(t)}
 	s.Cluster = l.Cluster
 	s.renew(t)
-	principal, req := "workload/"+s.name, jobCredentials[0].make(s)
+	principal, req := "workload/ml/"+s.name, jobCredentials[0].make(s)
 	must(startJob(ctx, s.Client(), req))
 	must(startJob(ctx, s.Client(), req))
 	logins := must(log.Search(ctx, &hizov1.SearchRequest{Principal: principal, Action: "login", Limit: 2})).Records

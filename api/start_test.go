@@ -55,7 +55,7 @@ func (s *starts) renew(t *testing.T) {
 	s.n++
 	s.t, s.name = t, fmt.Sprint("job", s.n)
 	s.fault.Store(nil)
-	s.Workload(s.name, "")
+	s.Workload("ml/"+s.name, "")
 	s.create(s.name, s.name)
 	s.mustSet(s.name, "A=hizo://ml/a#v", "B=hizo://ml/b#v")
 }
@@ -67,7 +67,7 @@ func (s *starts) jwt(once bool) *hizov1.LoginTokenRequest {
 		Name: s.name, Url: url, Keys: s.idp.JWKS(), Once: once,
 	}}))
 	must(s.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-		Name: s.name, Issuer: s.name, Workload: s.name, Match: match("repository", "org/model"),
+		Name: "ml/" + s.name, Issuer: s.name, Workload: s.name, Match: match("repository", "org/model"),
 	}}))
 	audience := fmt.Sprintf("%s%x", hizov1.AudiencePrefix, s.ID)
 	return &hizov1.LoginTokenRequest{
@@ -77,8 +77,8 @@ func (s *starts) jwt(once bool) *hizov1.LoginTokenRequest {
 
 func (s *starts) secretID(uses uint32) *hizov1.LoginWorkloadRequest {
 	id := must(s.Engineer.Identities().CreateSecretID(s.t.Context(),
-		&hizov1.CreateSecretIDRequest{Workload: s.name, Uses: uses}))
-	return &hizov1.LoginWorkloadRequest{Workload: s.name, SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
+		&hizov1.CreateSecretIDRequest{Workload: "ml/" + s.name, Uses: uses}))
+	return &hizov1.LoginWorkloadRequest{Workload: "ml/" + s.name, SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
 }
 
 // jobCredentials lists the kinds of credential. Each function returns a start without values.
@@ -136,7 +136,7 @@ func startJob(ctx context.Context, c *client.Client, req *hizov1.StartRequest) (
 func (s *starts) intercept(f New) {
 	var done atomic.Bool
 	s.fault.Store(new(New(func(ctx context.Context, cmd fsm.Command, propose proposeFunc) (fsm.Result, error) {
-		if cmd.Principal != "workload/"+s.name || cmd.Body == nil || done.Swap(true) {
+		if cmd.Principal != "workload/ml/"+s.name || cmd.Body == nil || done.Swap(true) {
 			return propose(ctx, cmd)
 		}
 		return f(ctx, cmd, propose)
@@ -171,7 +171,7 @@ func TestStart(t *testing.T) {
 			}
 			records := map[uint64]bool{}
 			for rec, err := range store.AuditRecords(before, store.AuditSize()) {
-				if err == nil && rec.Principal == "workload/"+s.name {
+				if err == nil && rec.Principal == "workload/ml/"+s.name {
 					records[rec.Seq] = true
 				}
 			}
@@ -213,7 +213,7 @@ func TestStart(t *testing.T) {
 				t.Errorf("a missing secret: %v", err)
 			}
 			must(s.Engineer.Policies().PutPolicy(t.Context(), &hizov1.PutPolicyRequest{
-				Name: s.name, Text: `forbid(principal == Hizo::Workload::"` + s.name + `", action, resource);`,
+				Name: s.name, Text: `forbid(principal == Hizo::Workload::"ml/` + s.name + `", action, resource);`,
 			}))
 			if _, err = startJob(t.Context(), s.Client(), req); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 				t.Errorf("a forbidden start: %v", err)
@@ -226,7 +226,7 @@ func TestStart(t *testing.T) {
 		// Guarantee 2: whatever commits between the decision and the start's own command counts.
 		revocations := map[string]func(ctx context.Context) error{
 			"workload disabled": func(ctx context.Context) error {
-				return errOnly(s.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: s.name}))
+				return errOnly(s.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + s.name}))
 			},
 			"pipeline deleted": func(ctx context.Context) error {
 				return errOnly(s.Engineer.Pipelines().DeletePipeline(ctx,
@@ -235,17 +235,17 @@ func TestStart(t *testing.T) {
 			"pipeline changed": func(context.Context) error { return s.set(s.Engineer, s.name, "A=hizo://ml/b#v") },
 			"policy added": func(ctx context.Context) error {
 				return errOnly(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-					Name: s.name, Text: `forbid(principal == Hizo::Workload::"` + s.name + `", action, resource);`,
+					Name: s.name, Text: `forbid(principal == Hizo::Workload::"ml/` + s.name + `", action, resource);`,
 				}))
 			},
 		}
 		if credential.name == "JWT" || credential.name == "one-time JWT" {
 			revocations["binding deleted"] = func(ctx context.Context) error {
-				return errOnly(s.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: s.name}))
+				return errOnly(s.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/" + s.name}))
 			}
 			revocations["binding narrowed"] = func(ctx context.Context) error {
 				return errOnly(s.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-					Name: s.name, Issuer: s.name, Workload: s.name, Match: match("repository", "org/other"),
+					Name: "ml/" + s.name, Issuer: s.name, Workload: s.name, Match: match("repository", "org/other"),
 				}}))
 			}
 		}

@@ -33,7 +33,7 @@ type brokered struct {
 
 func newBrokered(t *testing.T, c *apitest.Cluster, n string) *brokered {
 	b := &brokered{
-		pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: n}, job: c.Workload(n, ""),
+		pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: n}, job: c.Workload("ml/"+n, ""),
 	}
 	b.Handle = upstreams.New(b.job.Client, b.name, "run 7")
 	b.put = &hizov1.PutUpstreamRequest{
@@ -118,7 +118,7 @@ func testUpstreamRelease(ctx context.Context, b *brokered) {
 	}
 	must(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx))
 	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: r.Secret})),
-		"workload/release connect 1, workload/release connect 1, "+b.Engineer.Principal+" upstream.check 1")
+		"workload/ml/release connect 1, workload/ml/release connect 1, "+b.Engineer.Principal+" upstream.check 1")
 	got := must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values
 	b.equal([]any{len(got), got[0].Last.Resource, got[0].State}, "[1 ml/release-login valid]")
 }
@@ -187,7 +187,7 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	must(0, b.store())
 	must(b.Fetch(ctx))
 	must(0, b.policy(
-		`forbid(principal == Hizo::Workload::"guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
+		`forbid(principal == Hizo::Workload::"ml/guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
 	stopped()
 	b.rejected(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{
 		Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public(),
@@ -198,9 +198,9 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 // upstream.
 func testUpstreamExcepted(ctx context.Context, b *brokered) {
 	must(0, b.withdraw())
-	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) when { resource == Hizo::Upstream::"%s" };`))
+	must(0, b.policy(`permit(principal == Hizo::Workload::"ml/excepted", action, resource) when { resource == Hizo::Upstream::"%s" };`))
 	must(b.Fetch(ctx))
-	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) unless { resource == Hizo::Secret::"%s-login" };`))
+	must(0, b.policy(`permit(principal == Hizo::Workload::"ml/excepted", action, resource) unless { resource == Hizo::Secret::"%s-login" };`))
 	b.rejected(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
 	must(b.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "of-excepted"}))
 }
@@ -235,9 +235,9 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " rejections ", len(c.Denials), " consumers ",
 			len(c.Consumers))
 	}
-	must(0, b.policy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
+	must(0, b.policy(`permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
 	b.equal(who("#password"),
-		"[workload/questions pipeline[hizo-connect://ml/questions] workload/train policy[hizo-connect://ml/questions]]")
+		"[workload/ml/questions pipeline[hizo-connect://ml/questions] workload/ml/train policy[hizo-connect://ml/questions]]")
 	b.equal(who("#pin"), "[]")
 	why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
 		Principal: b.job.Principal, Action: "connect", Resource: "hizo-connect://ml/questions#pass",
@@ -295,7 +295,7 @@ func testUpstreamLease(ctx context.Context, b *brokered) {
 	b.rejected(denied, errorOf(b.job.Leases().Issue(ctx, issue)))
 	renew := &hizov1.RenewLeaseRequest{Id: must(b.Leases().Issue(ctx, issue)).Lease.Id}
 	must(b.Leases().Renew(ctx, renew))
-	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: "ml/db"})), "workload/lease connect 0")
+	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: "ml/db"})), "workload/ml/lease connect 0")
 	got := must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values
 	b.equal([]any{len(got), got[0].Last.Id, got[0].Remedy}, "[1 "+renew.Id+" revoke]")
 	got[0].Remedy = "wait" // simulates a lease whose database user is being dropped

@@ -22,7 +22,7 @@ func BenchmarkWatchers(b *testing.B) {
 	})
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
 	var told atomic.Int64
 	for range watchers {
 		stream, err := train.Watches().Watch(b.Context(), secretFilter("db"))

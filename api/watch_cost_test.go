@@ -68,7 +68,7 @@ func TestIdleWatchesEnd(t *testing.T) {
 	c.Vault("ml")
 	ctx := t.Context()
 	revoke := func(w string) error {
-		return only(c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/" + w}))
+		return only(c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/ml/" + w}))
 	}
 	late := time.Now().Add(3 * time.Minute).UTC().Format(time.RFC3339)
 	for _, tc := range []struct {
@@ -77,24 +77,24 @@ func TestIdleWatchesEnd(t *testing.T) {
 	}{
 		{"revoked", "", hizov1.ReasonUnauthenticated, revoke},
 		{"disabled", "", hizov1.ReasonUnauthenticated, func(w string) error {
-			return only(c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: w}))
+			return only(c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + w}))
 		}},
 		{"policy", "", hizov1.ReasonPermissionDenied, func(w string) error {
 			return only(c.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-" + w}))
 		}},
 		{"second-change", "", hizov1.ReasonUnauthenticated, func(w string) error {
-			c.Workload("other", fmt.Sprintf(mayInject, "other", "db"))
+			c.Workload("ml/other", fmt.Sprintf(mayInject, "other", "db"))
 			return revoke(w)
 		}},
 		{
-			"late", `forbid(principal == Hizo::Workload::"late", action == Hizo::Action::"watch", resource) when { context.time > datetime("` + late + `") };`,
+			"late", `forbid(principal == Hizo::Workload::"ml/late", action == Hizo::Action::"watch", resource) when { context.time > datetime("` + late + `") };`,
 			hizov1.ReasonPermissionDenied, func(string) error { clock.Advance(4 * time.Minute); return nil },
 		},
 		{"sealed", "", hizov1.ReasonSealed, func(string) error {
 			return only(c.Engineer.Cluster().Seal(ctx, &hizov1.SealRequest{}))
 		}},
 	} {
-		w := c.Workload(tc.name, fmt.Sprintf(mayInject, tc.name, "db")+tc.forbid)
+		w := c.Workload("ml/"+tc.name, fmt.Sprintf(mayInject, tc.name, "db")+tc.forbid)
 		stream, _, err := opened(t, w.Client, secretFilter("db"))
 		if err != nil {
 			t.Fatal(err)

@@ -22,7 +22,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-const mayInject = `permit(principal == Hizo::Workload::"%s", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/%s");`
+const mayInject = `permit(principal == Hizo::Workload::"ml/%s", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/%s");`
 
 // at returns a client that connects to a single node with the session's token.
 func at(t *testing.T, c *apitest.Cluster, s *apitest.Session, node string) *client.Client {
@@ -135,7 +135,7 @@ func TestWatch_Slow(t *testing.T) {
 		}
 	})
 
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
 
 	t.Run("a workload watches what it may have injected", func(t *testing.T) {
 		head, _ := leader.Store().Secret("ml", "db")
@@ -149,7 +149,7 @@ func TestWatch_Slow(t *testing.T) {
 			}
 			// The watch is audited before its first message, and the record names the serving node.
 			record := watchRecords(t, c, before)
-			if len(record) != 1 || !strings.HasPrefix(record[0], "workload/train ml/db allowed") ||
+			if len(record) != 1 || !strings.HasPrefix(record[0], "workload/ml/train ml/db allowed") ||
 				(n.ID != c.Leader().ID) != strings.HasSuffix(record[0], "via="+n.ID) {
 				t.Errorf("%s: on record are %q", n.ID, record)
 			}
@@ -173,14 +173,14 @@ func TestWatch_Slow(t *testing.T) {
 
 	t.Run("a workload watches what its pipeline refers to, and its pipeline", func(t *testing.T) {
 		c.Put("ml", "granted", "f", "1")
-		job := c.Workload("job", "")
+		job := c.Workload("ml/job", "")
 		if _, _, err := opened(t, at(t, c, job, follower.ID),
 			secretFilter("granted")); why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("before the grant: %v", err)
 		}
 		pipelines := c.Engineer.Pipelines()
 		if _, err := pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
-			Vault: "ml", Name: "nightly", Identities: []string{"job"},
+			Vault: "ml", Name: "nightly", Identities: []string{"ml/job"},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -247,7 +247,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		for name, revoke := range map[string]func(workload string) error{
 			"tokens": func(w string) error {
 				_, err := c.Engineer.Identities().RevokeTokens(ctx,
-					&hizov1.RevokeTokensRequest{Principal: "workload/" + w})
+					&hizov1.RevokeTokensRequest{Principal: "workload/ml/" + w})
 				return err
 			},
 			"policy": func(w string) error {
@@ -257,12 +257,12 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			"forbid": func(w string) error {
 				_, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 					Name: "forbid-" + w, Text: fmt.Sprintf(
-						`forbid(principal == Hizo::Workload::"%s", action == Hizo::Action::"watch", resource);`, w),
+						`forbid(principal == Hizo::Workload::"ml/%s", action == Hizo::Action::"watch", resource);`, w),
 				})
 				return err
 			},
 			"disabled": func(w string) error {
-				_, err := c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: w})
+				_, err := c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + w})
 				return err
 			},
 		} {
@@ -270,7 +270,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 				path++
 				secret, workload := fmt.Sprintf("revoked/%d", path), "w-"+name
 				c.Put("ml", secret, "f", "1")
-				w := c.Workload(workload, fmt.Sprintf(mayInject, workload, secret))
+				w := c.Workload("ml/"+workload, fmt.Sprintf(mayInject, workload, secret))
 				var streams []hizov1.WatchService_WatchClient
 				for _, n := range c.Nodes {
 					stream, _, err := opened(t, at(t, c, w, n.ID), secretFilter(secret))
@@ -367,7 +367,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 	})
 
 	t.Run("streams are bounded", func(t *testing.T) {
-		eve := c.Workload("eve", fmt.Sprintf(mayInject, "eve", "db"))
+		eve := c.Workload("ml/eve", fmt.Sprintf(mayInject, "eve", "db"))
 		// wait for the new token to replicate, because a follower itself waits only a second for it
 		caughtUp(c)
 		// Use a raw gRPC client, because the client library would wait for a free slot instead of
@@ -393,7 +393,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			t.Errorf("one too many: %v", err)
 		}
 		cancel()
-		c.Await("the streams to end", func() bool { return c.Server(follower.ID).OpenWatches("workload/eve") == 0 })
+		c.Await("the streams to end", func() bool { return c.Server(follower.ID).OpenWatches("workload/ml/eve") == 0 })
 		if err := open(ctx); err != nil {
 			t.Errorf("with place again: %v", err)
 		}
@@ -720,8 +720,8 @@ func TestConsumers(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")
 	c.Put("ml", "other", "f", "1")
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
-	eval := c.Workload("eval", fmt.Sprintf(mayInject, "eval", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
+	eval := c.Workload("ml/eval", fmt.Sprintf(mayInject, "eval", "db"))
 	list := func() (out []string) {
 		t.Helper()
 		got, err := c.Engineer.Watches().ListConsumers(ctx, &hizov1.ListConsumersRequest{Vault: "ml", Path: "db"})
@@ -744,13 +744,13 @@ func TestConsumers(t *testing.T) {
 	if err := run.Use(ctx, map[string]uint32{"ml/db": 1}); err != nil {
 		t.Fatal(err)
 	}
-	is("workload/train run-1 1/1 false")
+	is("workload/ml/train run-1 1/1 false")
 	c.Put("ml", "db", "f", "2")
-	is("workload/train run-1 1/2 false")
+	is("workload/ml/train run-1 1/2 false")
 	if err := run.Use(ctx, map[string]uint32{"ml/db": 2}); err != nil {
 		t.Fatal(err)
 	}
-	is("workload/train run-1 2/2 false")
+	is("workload/ml/train run-1 2/2 false")
 
 	// A consumer can't be registered for a secret without access to that secret, or on behalf of
 	// another principal. A user's roles do not allow it either.
@@ -791,7 +791,7 @@ func TestConsumers(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	is("workload/train run-1 2/2 false")
+	is("workload/ml/train run-1 2/2 false")
 
 	// Each registration and acknowledgment is audited, with its version.
 	var records []string
@@ -804,7 +804,7 @@ func TestConsumers(t *testing.T) {
 		}
 	}
 	if want := []string{
-		"workload/train ml/db@1 register run-1", "workload/train ml/db@2 use run-1",
+		"workload/ml/train ml/db@1 register run-1", "workload/ml/train ml/db@2 use run-1",
 	}; !slices.Equal(records, want) {
 		t.Errorf("on record are %q", records)
 	}
@@ -828,7 +828,7 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")
-	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))
+	train := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db"))
 	const many = 50
 	for i := range many {
 		if _, err := train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{

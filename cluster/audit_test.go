@@ -345,7 +345,7 @@ func TestClientCertificates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, body, err := n.Keys().IssueClientCertificate("workload/train", csr, time.Hour)
+	out, body, err := n.Keys().IssueClientCertificate("workload/ml/train", csr, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -354,7 +354,7 @@ func TestClientCertificates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if leaf.Subject.CommonName != "workload/train" || len(leaf.DNSNames) != 0 {
+	if leaf.Subject.CommonName != "workload/ml/train" || len(leaf.DNSNames) != 0 {
 		t.Errorf("names were taken from the request: %v %v", leaf.Subject, leaf.DNSNames)
 	}
 	roots := x509.NewCertPool()
@@ -377,7 +377,7 @@ func TestClientCertificates(t *testing.T) {
 		t.Error(err)
 	}
 	csr[len(csr)-1] ^= 1
-	if _, _, err := n.Keys().IssueClientCertificate("workload/train", csr, time.Hour); !errors.Is(err, cluster.ErrCSR) {
+	if _, _, err := n.Keys().IssueClientCertificate("workload/ml/train", csr, time.Hour); !errors.Is(err, cluster.ErrCSR) {
 		t.Errorf("a request with a broken signature: %v", err)
 	}
 }

@@ -75,7 +75,7 @@ func TestSupersededByEveryObject(t *testing.T) {
 		}},
 		{fsm.ObjSecretID(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.SecretIDPut{
-				SecretID: fsm.SecretID{Hash: token, Workload: "train", Expires: w.Now() + 1000},
+				SecretID: fsm.SecretID{Hash: token, Workload: "ml/train", Expires: w.Now() + 1000},
 			})
 		}},
 		{fsm.ObjEnrollment(token), func(w *fixture) fsm.Command {
@@ -84,15 +84,15 @@ func TestSupersededByEveryObject(t *testing.T) {
 		{fsm.ObjCertificate(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.Certificate{Principal: "user/bob", Key: token, Expires: w.Now() + 1000})
 		}},
-		{fsm.ObjWorkload("other"), func(w *fixture) fsm.Command {
-			return w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "other"}})
+		{fsm.ObjWorkload("ml/other"), func(w *fixture) fsm.Command {
+			return w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/other"}})
 		}},
 	} {
 		for _, sameEntry := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/%t", c.object, sameEntry), func(t *testing.T) {
 				w := newFixture(t)
 				w.ok(w.Put("ml", "db", 2), w.user("bob"), w.grant("Auditor", "user/bob"), w.login("user/bob", "bob's"),
-					w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
+					w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
 					w.do(&fsm.PolicyPut{Policy: fsm.Policy{Name: "old", Text: "permit"}}))
 				read := w.Read("user/bob", fsm.Ref{Vault: "ml", Path: "db", Version: 1})
 				read.Reads = w.reads(fsm.ObjUser("alice"), c.object)

@@ -29,7 +29,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 		commands := make([]fsm.Command, 256)
 		for i := range commands {
 			n := rng.IntN(10_000)
-			commands[i] = fsm.Command{Principal: fmt.Sprint("workload/train-", rng.IntN(500)), Audits: []fsm.Audit{
+			commands[i] = fsm.Command{Principal: fmt.Sprint("workload/ml/train-", rng.IntN(500)), Audits: []fsm.Audit{
 				{Action: "inject", Resource: fmt.Sprintf("team-%d/db/%d", n%100, n), Decision: fsm.Allowed},
 			}}
 		}
@@ -138,9 +138,9 @@ func BenchmarkAuditDistinct(b *testing.B) {
 		}
 	}
 	for s.AuditSize() < *indexRecords {
-		s.Apply(build.Entry(fsm.Command{Principal: "workload/train", Audits: audits}))
+		s.Apply(build.Entry(fsm.Command{Principal: "workload/ml/train", Audits: audits}))
 	}
-	query := fsm.AuditQuery{Principals: []string{"workload/train"}, Actions: []string{"inject"}, Distinct: true}
+	query := fsm.AuditQuery{Principals: []string{"workload/ml/train"}, Actions: []string{"inject"}, Distinct: true}
 	began := cpuTime()
 	for b.Loop() {
 		for r, err := range s.AuditFind(b.Context(), fsm.AuditSpan{To: s.AuditSize()}, query) {

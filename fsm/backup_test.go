@@ -96,7 +96,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 		Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000},
 	}),
 		w.do(&fsm.SecretIDPut{
-			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("once"), Workload: "train", Expires: w.Now() + 3_600_000},
+			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("once"), Workload: "ml/train", Expires: w.Now() + 3_600_000},
 		}),
 		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"),

@@ -49,17 +49,17 @@ func TestCorrectionRevivesNoAssertion(t *testing.T) {
 			w := clockFixture(t)
 			issuer := fsmtest.Issuer("ci")
 			issuer.Once = true
-			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}), w.do(&fsm.IssuerPut{Issuer: issuer}),
-				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "train")}))
+			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}), w.do(&fsm.IssuerPut{Issuer: issuer}),
+				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/b", "ci", "ml/train")}))
 			start := w.s.Time()
 			w.later(issuerAhead)
-			w.ok(w.Federated(w.s, "b", "first", "jwt"))
+			w.ok(w.Federated(w.s, "ml/b", "first", "jwt"))
 			w.moveTime(start + 3*hour)
 			w.moveTime(start)
 			w.later(issuerAhead)
-			w.want(fsm.CodeExpired, w.Federated(w.s, "b", "second", "jwt"))
+			w.want(fsm.CodeExpired, w.Federated(w.s, "ml/b", "second", "jwt"))
 			w.later(2000)
-			w.want(fsm.CodeOK, w.Federated(w.s, "b", "third", "a new jwt"))
+			w.want(fsm.CodeOK, w.Federated(w.s, "ml/b", "third", "a new jwt"))
 		})
 	}
 }
@@ -82,7 +82,7 @@ func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
 func TestCorrectionKeepsDroppingUsers(t *testing.T) {
 	w := clockFixture(t)
 	w.ok(w.Vault("ml"), w.Put("ml", "db", 1))
-	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
 	l, start := w.active("one"), w.s.Time()
 	w.moveTime(l.Expires + hour)
 	w.moveTime(start)

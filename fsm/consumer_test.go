@@ -110,11 +110,11 @@ const minute = 60_000
 
 func TestConsumersSayWhatTheyUse(t *testing.T) {
 	c := newConsumers(t)
-	c.ok("workload/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("other", 3), use("db", 1)}})
-	c.ok("workload/train", &ConsumerPut{ID: "run-2", TTL: minute, Uses: []Use{use("db", 2)}})
-	c.ok("workload/eval", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db", 0), use("db/x", 1)}})
+	c.ok("workload/ml/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("other", 3), use("db", 1)}})
+	c.ok("workload/ml/train", &ConsumerPut{ID: "run-2", TTL: minute, Uses: []Use{use("db", 2)}})
+	c.ok("workload/ml/eval", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db", 0), use("db/x", 1)}})
 	if got, want := c.using("db"), []string{
-		"workload/eval/run-1@0", "workload/train/run-1@1", "workload/train/run-2@2",
+		"workload/ml/eval/run-1@0", "workload/ml/train/run-1@1", "workload/ml/train/run-2@2",
 	}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
@@ -145,28 +145,28 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	// exists.
 	since := c.s.Consumers("ml", "db")[1].Since
 	c.time += 1000
-	c.want(CodeNotFound, "workload/eval", &ConsumerAck{ID: "run-2", Uses: []Use{use("db", 3)}})
-	c.want(CodeNotFound, "workload/train", &ConsumerAck{ID: "run-2", Uses: []Use{use("other", 3)}})
-	c.want(CodeNotFound, "workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 4)}})
-	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("db", 2)}})
-	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1"})
+	c.want(CodeNotFound, "workload/ml/eval", &ConsumerAck{ID: "run-2", Uses: []Use{use("db", 3)}})
+	c.want(CodeNotFound, "workload/ml/train", &ConsumerAck{ID: "run-2", Uses: []Use{use("other", 3)}})
+	c.want(CodeNotFound, "workload/ml/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 4)}})
+	c.want(CodeInvalid, "workload/ml/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("db", 2)}})
+	c.want(CodeInvalid, "workload/ml/train", &ConsumerAck{ID: "run-1"})
 	if n := c.lagging("db", 3); n != 2 {
 		t.Errorf("rejected acknowledgements moved a consumer: %d", n)
 	}
-	c.ok("workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("other", 3)}})
+	c.ok("workload/ml/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("other", 3)}})
 	if n := c.lagging("db", 3); n != 1 {
 		t.Errorf("%d use less than version 3 after an acknowledgement", n)
 	}
-	own, _ := c.s.Consumer("workload/train", "run-1")
+	own, _ := c.s.Consumer("workload/ml/train", "run-1")
 	if own[0].Path != "db" || own[0].Since != c.time || own[1].Since != since || own[0].Seen != c.time {
 		t.Errorf("the new version since now, the other as before: %+v", own)
 	}
 
 	// Registering again replaces the list of secrets. A consumer cannot remove another consumer.
-	c.ok("workload/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db/x", 3)}})
-	c.want(CodeNotFound, "workload/eval", &ConsumerLeave{ID: "run-2"})
-	c.ok("workload/train", &ConsumerLeave{ID: "run-2"})
-	if got, want := c.using("db"), []string{"workload/eval/run-1@0"}; !slices.Equal(got, want) {
+	c.ok("workload/ml/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db/x", 3)}})
+	c.want(CodeNotFound, "workload/ml/eval", &ConsumerLeave{ID: "run-2"})
+	c.ok("workload/ml/train", &ConsumerLeave{ID: "run-2"})
+	if got, want := c.using("db"), []string{"workload/ml/eval/run-1@0"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if got := c.using("other"); len(got) != 0 {
@@ -192,7 +192,7 @@ func TestConsumersRejections(t *testing.T) {
 		"no such secret": {ID: "a", TTL: minute, Uses: []Use{use("none", 0)}},
 		"not there yet":  {ID: "a", TTL: minute, Uses: []Use{use("db", 4)}},
 	} {
-		if code := c.apply("workload/train", &b)[0]; code != CodeInvalid && code != CodeNotFound {
+		if code := c.apply("workload/ml/train", &b)[0]; code != CodeInvalid && code != CodeNotFound {
 			t.Errorf("%s: code %d", name, code)
 		}
 	}
@@ -209,12 +209,12 @@ func TestConsumersRejections(t *testing.T) {
 func TestConsumersGoStale(t *testing.T) {
 	c := newConsumers(t)
 	for _, id := range []string{"quiet", "beating"} {
-		c.ok("workload/train", &ConsumerPut{ID: id, TTL: 10 * minute, Uses: []Use{use("db", 1)}})
+		c.ok("workload/ml/train", &ConsumerPut{ID: id, TTL: 10 * minute, Uses: []Use{use("db", 1)}})
 	}
 	for range 3 {
 		c.later(5 * minute)
 		c.ok("node/n", &ConsumerHeartbeats{Consumers: []ConsumerName{
-			{"workload/train", "beating"}, {"workload/train", "gone"}, {"workload/train", "beating"},
+			{"workload/ml/train", "beating"}, {"workload/ml/train", "gone"}, {"workload/ml/train", "beating"},
 		}})
 	}
 	if n := c.lagging("db", 3); n != 1 {
@@ -224,7 +224,7 @@ func TestConsumersGoStale(t *testing.T) {
 		t.Errorf("the stale one is still shown, as stale: %+v", all)
 	}
 	// A heartbeat makes a stale consumer live again.
-	c.ok("workload/train", &ConsumerAck{ID: "quiet", Uses: []Use{use("db", 1)}})
+	c.ok("workload/ml/train", &ConsumerAck{ID: "quiet", Uses: []Use{use("db", 1)}})
 	if n := c.lagging("db", 3); n != 2 {
 		t.Errorf("%d lag: both live", n)
 	}
@@ -260,19 +260,19 @@ func TestConsumersAreBounded(t *testing.T) {
 		}
 	}
 	more := ConsumerPut{ID: "more", TTL: minute, Uses: []Use{use("db", 1)}}
-	fill("workload/w0", 0, MaxConsumersPerPrincipal)
-	c.want(CodeLimit, "workload/w0", &more)
+	fill("workload/ml/w0", 0, MaxConsumersPerPrincipal)
+	c.want(CodeLimit, "workload/ml/w0", &more)
 	// An existing consumer can register again.
-	c.ok("workload/w0", &ConsumerPut{ID: "c7", TTL: minute, Uses: []Use{use("db", 2)}})
+	c.ok("workload/ml/w0", &ConsumerPut{ID: "c7", TTL: minute, Uses: []Use{use("db", 2)}})
 	for w := 1; w < MaxConsumers/MaxConsumersPerPrincipal; w++ {
-		fill(fmt.Sprintf("workload/w%d", w), 0, MaxConsumersPerPrincipal)
+		fill(fmt.Sprintf("workload/ml/w%d", w), 0, MaxConsumersPerPrincipal)
 	}
-	c.want(CodeLimit, "workload/late", &more)
-	c.ok("workload/w1", &ConsumerLeave{ID: "c0"})
-	c.ok("workload/late", &more)
+	c.want(CodeLimit, "workload/ml/late", &more)
+	c.ok("workload/ml/w1", &ConsumerLeave{ID: "c0"})
+	c.ok("workload/ml/late", &more)
 	c.time += minute // the existing consumers are now stale, but still stored
-	c.ok("workload/w0", &more)
-	if n := newTx(c.s, c.index+1, 1).consumerCount(objConsumerCount("workload/w0")); n != 1 {
+	c.ok("workload/ml/w0", &more)
+	if n := newTx(c.s, c.index+1, 1).consumerCount(objConsumerCount("workload/ml/w0")); n != 1 {
 		t.Errorf("%d of w0 are left: the stale ones made room", n)
 	}
 }
@@ -292,10 +292,10 @@ func TestDelayedConsumerCallsAreRejected(t *testing.T) {
 	for earlyName, early := range calls {
 		for lateName, late := range calls {
 			id := earlyName + "-" + lateName
-			c.ok("workload/train", calls["put"](id, 1, 100))
-			c.ok("workload/train", late(id, 3, 300))
+			c.ok("workload/ml/train", calls["put"](id, 1, 100))
+			c.ok("workload/ml/train", late(id, 3, 300))
 			want := c.using("db")
-			if code := c.apply("workload/train", early(id, 2, 200))[0]; code == CodeOK ||
+			if code := c.apply("workload/ml/train", early(id, 2, 200))[0]; code == CodeOK ||
 				!slices.Equal(c.using("db"), want) {
 				t.Errorf("%s after a later %s: code %d, consumers %q", earlyName, lateName, code, c.using("db"))
 			}
@@ -303,5 +303,5 @@ func TestDelayedConsumerCallsAreRejected(t *testing.T) {
 	}
 	// A process that restarts with a slower clock can use its ID again after a while.
 	c.later(millis(consumerCallRetention))
-	c.ok("workload/train", calls["put"]("put-leave", 1, 50))
+	c.ok("workload/ml/train", calls["put"]("put-leave", 1, 50))
 }

@@ -104,14 +104,14 @@ func TestLoginRetry(t *testing.T) {
 	for _, oneTime := range []bool{true, false} {
 		w := newFixture(t)
 		id := fsmtest.HashOf("id")
-		w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
-			w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: id, Workload: "train", Expires: w.Now() + hour}}))
+		w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
+			w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: id, Workload: "ml/train", Expires: w.Now() + hour}}))
 		login := func(token, client string, request [16]byte) fsm.Command {
-			body := fsm.Login{Token: w.Token("workload/train", token), ClientKey: []byte(client)}
+			body := fsm.Login{Token: w.Token("workload/ml/train", token), ClientKey: []byte(client)}
 			if oneTime {
 				body.SecretID = id
 			}
-			c := w.Command("workload/train", "login", "", &body)
+			c := w.Command("workload/ml/train", "login", "", &body)
 			c.Request, c.Fingerprint = request, []byte("login")
 			return c
 		}
@@ -152,20 +152,20 @@ func TestSecretIDRules(t *testing.T) {
 	login := func(principal string) fsm.Command {
 		return w.Command(principal, "login", "", &fsm.Login{Token: w.Token(principal, "x"), SecretID: id})
 	}
-	w.want(fsm.CodeNotFound, put("train", w.Now()+hour))
-	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
-		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "other"}}))
-	w.want(fsm.CodeExists, w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
-	w.want(fsm.CodeNotFound, login("workload/train"))
-	w.want(fsm.CodeExpired, put("train", w.Now()))
-	w.ok(put("train", w.Now()+hour))
-	w.want(fsm.CodeExists, put("train", w.Now()+hour))
-	w.want(fsm.CodeDenied, login("workload/other"))
+	w.want(fsm.CodeNotFound, put("ml/train", w.Now()+hour))
+	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
+		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/other"}}))
+	w.want(fsm.CodeExists, w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
+	w.want(fsm.CodeNotFound, login("workload/ml/train"))
+	w.want(fsm.CodeExpired, put("ml/train", w.Now()))
+	w.ok(put("ml/train", w.Now()+hour))
+	w.want(fsm.CodeExists, put("ml/train", w.Now()+hour))
+	w.want(fsm.CodeDenied, login("workload/ml/other"))
 	w.later(hour)
-	w.want(fsm.CodeExpired, login("workload/train"))
-	w.ok(w.disable("workload/train", true))
+	w.want(fsm.CodeExpired, login("workload/ml/train"))
+	w.ok(w.disable("workload/ml/train", true))
 	id = fsmtest.HashOf("id2")
-	w.want(fsm.CodeDenied, put("train", w.Now()+hour))
+	w.want(fsm.CodeDenied, put("ml/train", w.Now()+hour))
 }
 
 func TestEnrollment(t *testing.T) {
@@ -322,13 +322,13 @@ func TestCredentialsAreRevoked(t *testing.T) {
 			}
 			secretID := func(h []byte) fsm.Command {
 				return w.do(&fsm.SecretIDPut{
-					SecretID: fsm.SecretID{Hash: h, Workload: "train", Expires: w.Now() + hour, Revocations: 7},
+					SecretID: fsm.SecretID{Hash: h, Workload: "ml/train", Expires: w.Now() + hour, Revocations: 7},
 				})
 			}
-			w.ok(w.user("bob"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
+			w.ok(w.user("bob"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
 				certificate(), secretID(id))
 			rests := w.reads(fsm.ObjCertificate(key), fsm.ObjSecretID(id))
-			w.ok(revoke(w, "user/bob"), revoke(w, "workload/train"))
+			w.ok(revoke(w, "user/bob"), revoke(w, "workload/ml/train"))
 			revoked := name != "tokens alone"
 			_, lives1 := w.s.Certificate(key)
 			_, lives2 := w.s.SecretID(id)
@@ -348,7 +348,7 @@ func TestCredentialsAreRevoked(t *testing.T) {
 				return
 			}
 			if name == "disable" {
-				w.ok(w.disable("user/bob", false), w.disable("workload/train", false))
+				w.ok(w.disable("user/bob", false), w.disable("workload/ml/train", false))
 			}
 			login := func(principal, token string, body fsm.Login) fsm.Command {
 				body.Token = w.Token(principal, token)
@@ -356,10 +356,10 @@ func TestCredentialsAreRevoked(t *testing.T) {
 				return w.Command(principal, "login", "", &body)
 			}
 			w.want(fsm.CodeNotFound, login("user/bob", "x", fsm.Login{Certificate: key}))
-			w.want(fsm.CodeNotFound, login("workload/train", "y", fsm.Login{SecretID: id}))
+			w.want(fsm.CodeNotFound, login("workload/ml/train", "y", fsm.Login{SecretID: id}))
 			id = fsmtest.HashOf("id2")
 			w.ok(certificate(), secretID(id), login("user/bob", "x", fsm.Login{Certificate: key}),
-				login("workload/train", "y", fsm.Login{SecretID: id}))
+				login("workload/ml/train", "y", fsm.Login{SecretID: id}))
 		})
 	}
 }
@@ -417,13 +417,13 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 func TestOriginOfCredentials(t *testing.T) {
 	w := newFixture(t)
 	key, id, join := fsmtest.HashOf("cert"), fsmtest.HashOf("id"), fsmtest.HashOf("join")
-	train := w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}})
+	train := w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}})
 	w.ok(w.user("bob"), train)
 	certificate := func() fsm.Command {
-		return w.do(&fsm.Certificate{Principal: "workload/train", Key: key, Serial: "1", Expires: w.Now() + 3*hour})
+		return w.do(&fsm.Certificate{Principal: "workload/ml/train", Key: key, Serial: "1", Expires: w.Now() + 3*hour})
 	}
 	w.ok(w.user("carol"), certificate(), w.do(&fsm.SecretIDPut{
-		SecretID: fsm.SecretID{Hash: id, Workload: "train", Expires: w.Now() + hour},
+		SecretID: fsm.SecretID{Hash: id, Workload: "ml/train", Expires: w.Now() + hour},
 	}),
 		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 			Hash: join, Node: "n9", Fingerprint: fsmtest.Fingerprint("n9"), Expires: w.Now() + hour,
@@ -435,12 +435,12 @@ func TestOriginOfCredentials(t *testing.T) {
 		}
 	}
 	login := func(token string, body fsm.Login, claims ...fsm.Claim) fsm.Command {
-		body.Token = w.Token("workload/train", token)
+		body.Token = w.Token("workload/ml/train", token)
 		body.Token.MaxExpires, body.Token.Claims = w.Now()+2*hour, claims
 		if claims != nil {
 			body.Token.BindingEpoch = w.s.Origin(fsm.ObjCertificate(key)).Epoch
 		}
-		return w.Command("workload/train", "login", "", &body)
+		return w.Command("workload/ml/train", "login", "", &body)
 	}
 	w.ok(login("by-cert", fsm.Login{Certificate: key}, fsm.Claim{
 		Name: fsm.ClaimCertificate, Value: hex.EncodeToString(key),

@@ -104,7 +104,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjPolicy("x"),
 		ObjVault("x"), ObjSecret("v", "p"), "version/x", "data/x", ObjKey("mac"), "keygen/x", ObjMember("x"), "deal/x",
 		"checkpoint/x", "request/x",
-		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"),
+		ObjPipeline("v", "p"), ObjRunner("workload/ml/x"), ObjPipelineUser("v", "p", "user/x"),
 		ObjEncryptedVariableRevocation("v", "p", nil), "event/x", keyEvents,
 		"consumer/x", keyConsumers, objRecipients("v", "p"), objExposure("v", "p"),
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil), ObjSSO, ObjSSOAccount("x"), objSSOSubject("i", "s"),
@@ -115,6 +115,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjKeyRotation("root"), ObjKeyHoldersNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
 		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess, prefixAuthors + "x", "consumercall/x",
+		ObjDelegation("v"), "share/x",
 	} {
 		o := newLike(kindOf(name).object)
 		n := 7
@@ -149,7 +150,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		*filled(&IDProvider{}), *filled(&IDAudiences{}),
 		*filled(&LeaseRole{}), *filled(&Lease{}),
 		*filled(&Rotation{}),
-		*filled(&KeyHolderSet{}), *filled(&Membership{}), *filled(&Access{}),
+		*filled(&KeyHolderSet{}), *filled(&Membership{}), *filled(&Access{}), *filled(&Delegation{}), *filled(&Share{}),
 	} {
 		add("mac/"+strings.ReplaceAll(r.MACDomain(), "/", "-"), r.MACBody(), nil, nil)
 	}
@@ -238,8 +239,8 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Upstream":  "MAC Changed", "KeyHolderSet": "Confirmed Proposed MAC Changed",
 		"Access": "MAC Enrolled KeyHolders Changed",
 		"Sink":   "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed",
-		"SinkConfirm": "MAC",
-		"Rotation":    "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt OneValue DryRunFailure DryRunAt Created Changed Reset",
+		"SinkConfirm": "MAC", "Delegation": "MAC Changed", "Share": "Created MAC",
+		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt OneValue DryRunFailure DryRunAt Created Changed Reset",
 	}
 	domains := map[string]bool{}
 	for _, r := range []MACed{
@@ -249,7 +250,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		LeaseRole{}, Lease{}, Upstream{},
 		Issuer{}, ClaimBinding{}, SSOProvider{}, SSOAccount{}, IDProvider{}, IDAudiences{},
 		Rotation{},
-		KeyHolderSet{}, Access{},
+		KeyHolderSet{}, Access{}, Delegation{}, Share{},
 		Sink{}, Retention{}, SinkChange{}, SinkConfirm{},
 	} {
 		if domains[r.MACDomain()] {

@@ -9,7 +9,7 @@ import (
 )
 
 // federated returns a fixture with the issuer ci, and a claim binding that maps the repository
-// org/b to the workload train.
+// org/ml/b to the workload train.
 func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	t.Helper()
 	w := newFixture(t)
@@ -18,10 +18,10 @@ func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 		change(&issuer)
 	}
 	w.ok(
-		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
-		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "eval"}}),
+		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
+		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/eval"}}),
 		w.do(&fsm.IssuerPut{Issuer: issuer}),
-		w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "train")}),
+		w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/b", "ci", "ml/train")}),
 	)
 	return w
 }
@@ -35,23 +35,23 @@ func body(c fsm.Command) *fsm.Login {
 func TestFederatedLogin(t *testing.T) {
 	w := federated(t, nil)
 	// A reusable assertion can log in twice.
-	w.ok(w.Federated(w.s, "b", "one", "jwt"), w.Federated(w.s, "b", "two", "jwt"))
+	w.ok(w.Federated(w.s, "ml/b", "one", "jwt"), w.Federated(w.s, "ml/b", "two", "jwt"))
 	token, ok := w.s.Token(fsmtest.HashOf("one"))
-	if !ok || token.Principal != "workload/train" || len(token.Claims) != 1 || token.Claims[0].Value != "org/b" {
+	if !ok || token.Principal != "workload/ml/train" || len(token.Claims) != 1 || token.Claims[0].Value != "org/ml/b" {
 		t.Fatalf("token %+v, %t", token, ok)
 	}
 	for name, spoil := range map[string]func(*fsm.Token){
-		"another workload":          func(t *fsm.Token) { t.Principal = "workload/eval" },
+		"another workload":          func(t *fsm.Token) { t.Principal = "workload/ml/eval" },
 		"no issuer":                 func(t *fsm.Token) { t.Issuer = "" },
 		"another issuer":            func(t *fsm.Token) { t.Issuer = "other" },
-		"another binding":           func(t *fsm.Token) { t.Binding = "other" },
+		"another binding":           func(t *fsm.Token) { t.Binding = "ml/other" },
 		"no binding":                func(t *fsm.Token) { t.Binding = "" },
 		"a former issuer's time":    func(t *fsm.Token) { t.IssuerEpoch-- },
 		"a former binding's time":   func(t *fsm.Token) { t.BindingEpoch-- },
 		"longer than the binding's": func(t *fsm.Token) { t.MaxExpires++ },
 		"too many claims":           func(t *fsm.Token) { t.Claims = make([]fsm.Claim, fsm.MaxTokenClaims+1) },
 	} {
-		c := w.Federated(w.s, "b", "bad", "jwt")
+		c := w.Federated(w.s, "ml/b", "bad", "jwt")
 		b := body(c)
 		b.Token.MaxExpires = w.Now() + 2*hour
 		spoil(&b.Token)
@@ -67,16 +67,16 @@ func TestFederatedLogin(t *testing.T) {
 func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	for name, end := range map[string]func(w *fixture) []fsm.Command{
 		"binding deleted": func(w *fixture) []fsm.Command {
-			return []fsm.Command{w.do(&fsm.ClaimBindingDelete{Name: "b"})}
+			return []fsm.Command{w.do(&fsm.ClaimBindingDelete{Name: "ml/b"})}
 		},
 		"binding made again": func(w *fixture) []fsm.Command {
 			return []fsm.Command{
-				w.do(&fsm.ClaimBindingDelete{Name: "b"}),
-				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "train")}),
+				w.do(&fsm.ClaimBindingDelete{Name: "ml/b"}),
+				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/b", "ci", "ml/train")}),
 			}
 		},
 		"binding of another workload": func(w *fixture) []fsm.Command {
-			return []fsm.Command{w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "eval")})}
+			return []fsm.Command{w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/b", "ci", "ml/eval")})}
 		},
 		"issuer deleted": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.IssuerDelete{Name: "ci"})}
@@ -91,14 +91,14 @@ func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 			return []fsm.Command{w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci"), RevokeTokens: true})}
 		},
 		"workload disabled": func(w *fixture) []fsm.Command {
-			return []fsm.Command{w.do(&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true})}
+			return []fsm.Command{w.do(&fsm.PrincipalDisable{Principal: "workload/ml/train", Disabled: true})}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := federated(t, nil)
-			w.ok(w.Federated(w.s, "b", "one", "jwt"))
+			w.ok(w.Federated(w.s, "ml/b", "one", "jwt"))
 			object := fsm.ObjToken(fsmtest.HashOf("one"))
-			read := w.Read("workload/train", fsm.Ref{Vault: "ml", Path: "db"})
+			read := w.Read("workload/ml/train", fsm.Ref{Vault: "ml", Path: "db"})
 			read.Reads = w.reads(object)
 			w.want(fsm.CodeOK, read)
 			results := w.apply(append(end(w), read)...)
@@ -117,8 +117,8 @@ func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 // proposer checks each token's claims again.
 func TestFederatedLoginOutlivesChanges(t *testing.T) {
 	w := federated(t, nil)
-	w.ok(w.Federated(w.s, "b", "one", "jwt"))
-	issuer, binding := fsmtest.Issuer("ci"), fsmtest.Binding("b", "ci", "train")
+	w.ok(w.Federated(w.s, "ml/b", "one", "jwt"))
+	issuer, binding := fsmtest.Issuer("ci"), fsmtest.Binding("ml/b", "ci", "ml/train")
 	issuer.Keys, binding.Carry = []byte("{}"), []string{"ref"}
 	w.ok(w.do(&fsm.IssuerPut{Issuer: issuer}), w.do(&fsm.ClaimBindingPut{Binding: binding}))
 	if _, ok := w.s.Token(fsmtest.HashOf("one")); !ok {
@@ -128,13 +128,13 @@ func TestFederatedLoginOutlivesChanges(t *testing.T) {
 
 func TestAssertionLogsInOnce(t *testing.T) {
 	w := federated(t, func(i *fsm.Issuer) { i.Once = true })
-	first := w.Federated(w.s, "b", "one", "jwt")
+	first := w.Federated(w.s, "ml/b", "one", "jwt")
 	w.ok(first)
-	w.want(fsm.CodeUsed, w.Federated(w.s, "b", "two", "jwt"))
-	w.ok(w.Federated(w.s, "b", "three", "another"))
+	w.want(fsm.CodeUsed, w.Federated(w.s, "ml/b", "two", "jwt"))
+	w.ok(w.Federated(w.s, "ml/b", "three", "another"))
 
 	// The response to a login was lost. The retry gets another token, and the first one is revoked.
-	retry := w.Federated(w.s, "b", "four", "jwt")
+	retry := w.Federated(w.s, "ml/b", "four", "jwt")
 	retry.Request, retry.Fingerprint = first.Request, first.Fingerprint
 	if got := w.apply(retry); got[0].Code != fsm.CodeOK || !got[0].Duplicate {
 		t.Fatalf("retry: %+v", got[0])
@@ -149,7 +149,7 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	w.want(fsm.CodeUsed, stolen)
 
 	// An expired assertion is rejected as expired, and the record of its use is deleted.
-	late := w.Federated(w.s, "b", "six", "jwt")
+	late := w.Federated(w.s, "ml/b", "six", "jwt")
 	b = body(late)
 	b.AssertionExpires = w.Now()
 	late.Body = b
@@ -157,7 +157,7 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	w.later(600_001)
 	// the state machine has forgotten the assertion, so only the proposer's check of the exp claim
 	// would stop this replay
-	w.ok(w.Federated(w.s, "b", "seven", "jwt"))
+	w.ok(w.Federated(w.s, "ml/b", "seven", "jwt"))
 }
 
 func TestIssuersAndBindings(t *testing.T) {
@@ -166,15 +166,15 @@ func TestIssuersAndBindings(t *testing.T) {
 	other.URL = fsmtest.Issuer("ci").URL
 	w.want(fsm.CodeExists, w.do(&fsm.IssuerPut{Issuer: other}))
 	w.want(fsm.CodeNotFound, w.do(&fsm.IssuerDelete{Name: "other"}))
-	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("c", "other", "train")}))
-	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("c", "ci", "nobody")}))
-	open := fsmtest.Binding("c", "ci", "train")
+	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/c", "other", "ml/train")}))
+	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/c", "ci", "ml/nobody")}))
+	open := fsmtest.Binding("ml/c", "ci", "ml/train")
 	open.Match = nil
 	w.want(fsm.CodeInvalid, w.do(&fsm.ClaimBindingPut{Binding: open}))
-	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingDelete{Name: "c"}))
+	w.want(fsm.CodeNotFound, w.do(&fsm.ClaimBindingDelete{Name: "ml/c"}))
 
 	before := w.s.Index(fsm.ObjClaimBindings)
-	w.ok(w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("c", "ci", "train")}))
+	w.ok(w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/c", "ci", "ml/train")}))
 	if w.s.Index(fsm.ObjClaimBindings) == before {
 		t.Error("a new binding leaves decisions about the others as they were")
 	}
@@ -199,7 +199,7 @@ func TestAssertionFromBeforeARestoreIsRejected(t *testing.T) {
 			{"of that moment", until, fsm.CodeExpired},
 			{"new", until + 1, fsm.CodeOK},
 		} {
-			c := w.Federated(s, "b", test.token, "jwt "+test.token)
+			c := w.Federated(s, "ml/b", test.token, "jwt "+test.token)
 			b := body(c)
 			b.AssertionIssued = test.issued
 			c.Body = b
@@ -211,7 +211,7 @@ func TestAssertionFromBeforeARestoreIsRejected(t *testing.T) {
 		}
 	}
 	w := federated(t, func(i *fsm.Issuer) { i.Once = true })
-	w.ok(w.Federated(w.s, "b", "before", "jwt"))
+	w.ok(w.Federated(w.s, "ml/b", "before", "jwt"))
 	s := restored(t, w.s)
 	a := bootstrapParams(s)
 	a.Time = s.Time() + 120_000

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fillLeases creates n active leases for workload/train, 64 per entry, all with the same expiry.
+// fillLeases creates n active leases for workload/ml/train, 64 per entry, all with the same expiry.
 func fillLeases(b *testing.B, s *fsm.Store, build *fsmtest.Builder, n int) {
 	b.Helper()
 	apply := func(commands ...fsm.Command) {
@@ -22,12 +22,12 @@ func fillLeases(b *testing.B, s *fsm.Store, build *fsmtest.Builder, n int) {
 	}
 	role := build.LeaseRole("ml", "db", "revision", "db1")
 	role.Body.(*fsm.LeaseRolePut).Role.Limit = fsm.MaxRoleLeases
-	apply(role, build.Command("user/alice", "workload", "", &fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+	apply(role, build.Command("user/alice", "workload", "", &fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
 	have, _ := s.LeaseRole("ml", "db")
 	for i := 0; i < n; i += 64 {
 		var commands []fsm.Command
 		for j := i; j < min(i+64, n); j++ {
-			l := build.NewLease(have, fmt.Sprint(j), "workload/train")
+			l := build.NewLease(have, fmt.Sprint(j), "workload/ml/train")
 			commands = append(commands, build.Lease(l), build.Activate(l))
 		}
 		apply(commands...)

@@ -15,7 +15,7 @@ func leaseFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := newFixture(t)
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"),
-		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
 	return w
 }
 
@@ -25,7 +25,7 @@ func (w *fixture) newLease(id string) fsm.Lease {
 	if !ok {
 		w.t.Fatal("no role")
 	}
-	return w.NewLease(role, id, "workload/train")
+	return w.NewLease(role, id, "workload/ml/train")
 }
 
 // active creates a lease and activates it.
@@ -89,7 +89,7 @@ func (w *fixture) revoke(of, name string) fsm.Command {
 }
 
 func (w *fixture) renew(id string, expires int64) fsm.Command {
-	return w.Command("workload/train", "lease", "ml/db", &fsm.LeaseRenew{
+	return w.Command("workload/ml/train", "lease", "ml/db", &fsm.LeaseRenew{
 		ID: fsmtest.LeaseID(id), Expires: expires, MAC: []byte("new"),
 	})
 }
@@ -174,7 +174,7 @@ func TestLeaseRetried(t *testing.T) {
 
 func TestLeaseRejected(t *testing.T) {
 	w := leaseFixture(t)
-	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "off"}}), w.disable("workload/off", true))
+	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/off"}}), w.disable("workload/ml/off", true))
 	change := func(f func(*fsm.Lease)) fsm.Command {
 		l := w.newLease("x")
 		f(&l)
@@ -190,19 +190,19 @@ func TestLeaseRejected(t *testing.T) {
 		"a node":            {fsm.CodeInvalid, func(l *fsm.Lease) { l.Principal = "node/n1" }},
 		"no role":           {fsm.CodeNotFound, func(l *fsm.Lease) { l.Role = "none" }},
 		"an old role":       {fsm.CodeSuperseded, func(l *fsm.Lease) { l.Revision = fsmtest.LeaseID("rev0") }},
-		"disabled":          {fsm.CodeDenied, func(l *fsm.Lease) { l.Principal = "workload/off" }},
-		"unknown":           {fsm.CodeNotFound, func(l *fsm.Lease) { l.Principal = "workload/none" }},
+		"disabled":          {fsm.CodeDenied, func(l *fsm.Lease) { l.Principal = "workload/ml/off" }},
+		"unknown":           {fsm.CodeNotFound, func(l *fsm.Lease) { l.Principal = "workload/ml/none" }},
 		"expired":           {fsm.CodeExpired, func(l *fsm.Lease) { l.Expires = w.Now() }},
 		"renewable to less": {fsm.CodeInvalid, func(l *fsm.Lease) { l.MaxExpires = l.Expires - 1 }},
 	} {
 		t.Run(name, func(t *testing.T) { w.want(c.code, change(c.change)) })
 	}
 	spoofed := change(func(*fsm.Lease) {})
-	spoofed.Principal = "workload/off"
+	spoofed.Principal = "workload/ml/off"
 	w.want(fsm.CodeInvalid, spoofed)
 	l := w.active("a")
 	foreign := w.renew("a", w.Now()+7_000_000)
-	foreign.Principal = "workload/off"
+	foreign.Principal = "workload/ml/off"
 	w.want(fsm.CodeDenied, foreign)
 	stolen := w.Activate(l)
 	stolen.Principal = "user/alice"
@@ -213,8 +213,8 @@ func TestLeaseRejected(t *testing.T) {
 	role.Role, _ = w.s.LeaseRole("ml", "db")
 	role.Role.Revision, role.Role.Limit = fsmtest.LeaseID("rev-small"), 1
 	small.Body = &role
-	w.ok(small, w.Lease(w.NewLease(role.Role, "b", "workload/train")))
-	w.want(fsm.CodeLimit, w.Lease(w.NewLease(role.Role, "c", "workload/train")))
+	w.ok(small, w.Lease(w.NewLease(role.Role, "b", "workload/ml/train")))
+	w.want(fsm.CodeLimit, w.Lease(w.NewLease(role.Role, "c", "workload/ml/train")))
 }
 
 // A role can be changed or deleted while it has leases. The leases keep the revision that they were
@@ -250,7 +250,7 @@ func TestLeasesRevokedTogether(t *testing.T) {
 	}{
 		{"role", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfRole, "ml/db") }, "other-role"},
 		{"principal", func(w *fixture) fsm.Command {
-			return w.revoke(fsm.LeasesOfPrincipal, "workload/train")
+			return w.revoke(fsm.LeasesOfPrincipal, "workload/ml/train")
 		}, "other-principal"},
 		{"pipeline", func(w *fixture) fsm.Command {
 			return w.revoke(fsm.LeasesOfPipeline, "ml/nightly")
@@ -258,15 +258,15 @@ func TestLeasesRevokedTogether(t *testing.T) {
 		{"admin", func(w *fixture) fsm.Command {
 			return w.do(&fsm.LeaseRevoke{Of: fsm.LeasesOfAdmin, Name: "ml/admin", Version: 1})
 		}, "newer-admin"},
-		{"disabled", func(w *fixture) fsm.Command { return w.disable("workload/train", true) }, "other-principal"},
+		{"disabled", func(w *fixture) fsm.Command { return w.disable("workload/ml/train", true) }, "other-principal"},
 		{"tokens", func(w *fixture) fsm.Command {
-			return w.do(&fsm.TokenRevoke{Principal: "workload/train", Credentials: true})
+			return w.do(&fsm.TokenRevoke{Principal: "workload/ml/train", Credentials: true})
 		}, "other-principal"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := leaseFixture(t)
 			w.ok(w.LeaseRole("ml", "cache", "rev-cache", "db3"),
-				w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "serve"}}))
+				w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/serve"}}))
 			const n = 300
 			add := func(id string, change func(*fsm.Lease)) {
 				l := w.newLease(id)
@@ -285,7 +285,7 @@ func TestLeasesRevokedTogether(t *testing.T) {
 					l.Role, l.Revision, l.Server = role.Name, role.Revision, role.Server
 				})
 			case "other-principal":
-				add(c.spared, func(l *fsm.Lease) { l.Principal = "workload/serve" })
+				add(c.spared, func(l *fsm.Lease) { l.Principal = "workload/ml/serve" })
 			case "no-pipeline":
 				add(c.spared, func(l *fsm.Lease) { l.Pipeline = "" })
 			case "newer-admin":

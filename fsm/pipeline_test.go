@@ -28,7 +28,7 @@ func (w *fixture) inject(pipeline string, refs []fsm.Ref, variables ...string) f
 	for _, s := range variables {
 		body.EncryptedVariables = append(body.EncryptedVariables, fsmtest.HashOf(s))
 	}
-	c := w.Command("workload/train", "inject", "ml/db", &body)
+	c := w.Command("workload/ml/train", "inject", "ml/db", &body)
 	c.Audits = nil
 	for range len(refs) + len(variables) {
 		c.Audits = append(c.Audits, fsm.Audit{Action: "inject", Resource: "ml/db", Decision: fsm.Allowed})
@@ -39,31 +39,31 @@ func (w *fixture) inject(pipeline string, refs []fsm.Ref, variables ...string) f
 func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 	w := newFixture(t)
 	start := w.s.EventsEnd()
-	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true)) // no such workload
-	w.ok(w.workload("train"), w.workload("eval"))
-	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("hr", "train", "train"), true)) // no such vault
-	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), false))
-	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
-	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
-	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "other", "eval", "train"), true))
-	if _, ok := w.s.PipelineOf("workload/eval"); ok {
+	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "ml/train"), true)) // no such workload
+	w.ok(w.workload("ml/train"), w.workload("ml/eval"))
+	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("hr", "train", "hr/train"), true)) // no such vault
+	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "ml/train"), false))
+	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "ml/train"), true))
+	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "train", "ml/train"), true))
+	w.want(fsm.CodeExists, w.pipeline(fsmtest.Pipeline("ml", "other", "ml/eval", "ml/train"), true))
+	if _, ok := w.s.PipelineOf("workload/ml/eval"); ok {
 		t.Error("a rejected pipeline left a runner behind")
 	}
-	if p, ok := w.s.PipelineOf("workload/train"); !ok || p.Name != "train" {
-		t.Errorf("workload/train runs %+v", p)
+	if p, ok := w.s.PipelineOf("workload/ml/train"); !ok || p.Name != "train" {
+		t.Errorf("workload/ml/train runs %+v", p)
 	}
-	before := w.s.Index(fsm.ObjRunner("workload/train"))
+	before := w.s.Index(fsm.ObjRunner("workload/ml/train"))
 	stale := w.inject("train", []fsm.Ref{{Vault: "ml", Path: "db"}})
-	stale.Reads = w.reads(fsm.ObjRunner("workload/train"), fsm.ObjPipeline("ml", "train"))
-	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "eval"), false),
-		w.pipeline(fsmtest.Pipeline("ml", "other", "train"), true))
-	if p, ok := w.s.PipelineOf("workload/train"); !ok || p.Name != "other" ||
-		w.s.Index(fsm.ObjRunner("workload/train")) == before {
-		t.Errorf("workload/train runs %+v after it moved", p)
+	stale.Reads = w.reads(fsm.ObjRunner("workload/ml/train"), fsm.ObjPipeline("ml", "train"))
+	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "ml/eval"), false),
+		w.pipeline(fsmtest.Pipeline("ml", "other", "ml/train"), true))
+	if p, ok := w.s.PipelineOf("workload/ml/train"); !ok || p.Name != "other" ||
+		w.s.Index(fsm.ObjRunner("workload/ml/train")) == before {
+		t.Errorf("workload/ml/train runs %+v after it moved", p)
 	}
 	w.want(fsm.CodeSuperseded, stale)
 	w.ok(w.do(&fsm.PipelineDelete{Vault: "ml", Name: "other"}))
-	if _, ok := w.s.PipelineOf("workload/train"); ok {
+	if _, ok := w.s.PipelineOf("workload/ml/train"); ok {
 		t.Error("a deleted pipeline is still run")
 	}
 	w.want(fsm.CodeNotFound, w.do(&fsm.PipelineDelete{Vault: "ml", Name: "other"}))
@@ -76,7 +76,7 @@ func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 
 func TestMalformedPipelines(t *testing.T) {
 	w := newFixture(t)
-	w.ok(w.workload("train"), w.workload("eval"))
+	w.ok(w.workload("ml/train"), w.workload("ml/eval"))
 	many := func(n int) (list []fsm.PipelineVariable) {
 		for i := range n {
 			list = append(list, fsm.PipelineVariable{Name: fmt.Sprintf("V%03d", i)})
@@ -89,8 +89,8 @@ func TestMalformedPipelines(t *testing.T) {
 		"two current keys": func(p *fsm.Pipeline) { p.Keys = append(p.Keys, p.Keys[0]) },
 		"short key id":     func(p *fsm.Pipeline) { p.Keys[0].ID = p.Keys[0].ID[:8] },
 		"a user":           func(p *fsm.Pipeline) { p.Identities = []string{"user/alice"} },
-		"twice":            func(p *fsm.Pipeline) { p.Identities = []string{"workload/eval", "workload/eval"} },
-		"unsorted":         func(p *fsm.Pipeline) { p.Identities = []string{"workload/train", "workload/eval"} },
+		"twice":            func(p *fsm.Pipeline) { p.Identities = []string{"workload/ml/eval", "workload/ml/eval"} },
+		"unsorted":         func(p *fsm.Pipeline) { p.Identities = []string{"workload/ml/train", "workload/ml/eval"} },
 		"slash":            func(p *fsm.Pipeline) { p.Name = "a/b" },
 		"nul":              func(p *fsm.Pipeline) { p.Vault = "ml\x00" },
 		"two variables":    func(p *fsm.Pipeline) { p.Variables = []fsm.PipelineVariable{{Name: "A"}, {Name: "A"}} },
@@ -104,19 +104,19 @@ func TestMalformedPipelines(t *testing.T) {
 			p.Variables = []fsm.PipelineVariable{{Name: "A", Encrypted: make([]byte, fsm.MaxPipelineEncrypted+1)}}
 		},
 	} {
-		p := fsmtest.Pipeline("ml", "train", "train")
+		p := fsmtest.Pipeline("ml", "train", "ml/train")
 		spoil(&p)
 		t.Log(what)
 		w.want(fsm.CodeInvalid, w.pipeline(p, true))
 	}
-	p := fsmtest.Pipeline("ml", "train", "train")
+	p := fsmtest.Pipeline("ml", "train", "ml/train")
 	p.Variables = many(fsm.MaxPipelineVariables)
 	w.ok(w.pipeline(p, true))
 }
 
 func TestRevokedVariablesAreNotReleased(t *testing.T) {
 	w := newFixture(t)
-	w.ok(w.workload("train"), w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
+	w.ok(w.workload("ml/train"), w.pipeline(fsmtest.Pipeline("ml", "train", "ml/train"), true))
 	db := []fsm.Ref{{Vault: "ml", Path: "db"}}
 	if r := w.want(fsm.CodeOK, w.inject("train", db, "a", "b")); len(r.Value.([]fsm.VersionData)) != 1 {
 		t.Errorf("released %v", r.Value)
@@ -158,7 +158,7 @@ func TestRevokedVariablesAreNotReleased(t *testing.T) {
 func TestLargePipeline(t *testing.T) {
 	w := newFixture(t)
 	p := fsmtest.Pipeline("ml", "train")
-	w.ok(w.pipeline(p, true), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+	w.ok(w.pipeline(p, true), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
 	var names []string
 	for i := range 512 {
 		names = append(names, fmt.Sprintf("V%03d", i))

@@ -43,27 +43,27 @@ func (w *rotated) finish() string {
 
 func TestRecipientsAreNamed(t *testing.T) {
 	w := newListed(t)
-	w.ok(w.deliver("workload/early", fsm.Delivery{}, currentDB))
+	w.ok(w.deliver("workload/ml/early", fsm.Delivery{}, currentDB))
 	w.schedule()
 	set := w.s.Time()
 	w.later(5000)
-	first := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB, currentDB)).Time
+	first := w.want(fsm.CodeOK, w.deliver("workload/ml/train", fsm.Delivery{}, currentDB, currentDB)).Time
 	w.later(5000)
 	w.schedule() // rescheduling leaves the recipient list unchanged
-	last := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB)).Time
-	w.ok(w.deliver("workload/watching", fsm.Delivery{Consumer: true}, currentDB))
-	w.apply(w.deliver("workload/rejected", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
-	want := []fsm.Recipient{{Principal: "workload/train", Version: 1, Count: 2, First: first, Last: last}}
+	last := w.want(fsm.CodeOK, w.deliver("workload/ml/train", fsm.Delivery{}, currentDB)).Time
+	w.ok(w.deliver("workload/ml/watching", fsm.Delivery{Consumer: true}, currentDB))
+	w.apply(w.deliver("workload/ml/rejected", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
+	want := []fsm.Recipient{{Principal: "workload/ml/train", Version: 1, Count: 2, First: first, Last: last}}
 	if got := w.s.Recipients("ml", "db").Current; got.Since != set || !slices.Equal(got.Entries, want) {
 		t.Errorf("got %+v, want %+v since %d", got, want, set)
 	}
 	w.toPromoted()
-	w.ok(w.deliver("workload/pinned", fsm.Delivery{Consumer: true}, firstDB))
-	if got := w.finish(); got != "no consumer is left to wait for; given the old value, end unknown: workload/train, workload/pinned" {
+	w.ok(w.deliver("workload/ml/pinned", fsm.Delivery{Consumer: true}, firstDB))
+	if got := w.finish(); got != "no consumer is left to wait for; given the old value, end unknown: workload/ml/train, workload/ml/pinned" {
 		t.Errorf("the history says %q", got)
 	}
 	w.ok(w.stage(3), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4),
-		w.deliver("workload/late", fsm.Delivery{}, currentDB))
+		w.deliver("workload/ml/late", fsm.Delivery{}, currentDB))
 	if got := w.finish(); got != "all consumers have moved" {
 		t.Errorf("nobody was given version 2, and the history says %q", got)
 	}
@@ -100,15 +100,15 @@ func TestStaleConsumersAreRecipients(t *testing.T) {
 func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w := newListed(t)
 	hour := fsm.MaxLifetime.Milliseconds()
-	w.want(fsm.CodeInvalid, w.deliver("workload/train", fsm.Delivery{Lifetime: hour + 1}, currentDB))
-	w.want(fsm.CodeInvalid, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, firstDB))
+	w.want(fsm.CodeInvalid, w.deliver("workload/ml/train", fsm.Delivery{Lifetime: hour + 1}, currentDB))
+	w.want(fsm.CodeInvalid, w.deliver("workload/ml/train", fsm.Delivery{Lifetime: hour}, firstDB))
 	for i := range 2 * fsm.MaxRecipients {
-		w.ok(w.deliver(fmt.Sprint("workload/w", i), fsm.Delivery{Lifetime: 1000}, currentDB))
+		w.ok(w.deliver(fmt.Sprint("workload/ml/w", i), fsm.Delivery{Lifetime: 1000}, currentDB))
 	}
-	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour +
+	ends := w.want(fsm.CodeOK, w.deliver("workload/ml/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour +
 		60_000
 	// a shorter lifetime does not shorten the expiry that was promised earlier
-	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB))
+	w.ok(w.deliver("workload/ml/train", fsm.Delivery{Lifetime: 1000}, currentDB))
 	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 ||
 		got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
 		t.Fatalf("the list: %+v", got)
@@ -116,7 +116,7 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w.later(5000)
 	w.schedule()
 	w.toPromoted()
-	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)) // delivers the new value
+	w.ok(w.deliver("workload/ml/train", fsm.Delivery{Lifetime: hour}, currentDB)) // delivers the new value
 	if got := w.s.PromisedUntil(new(w.rotation())); got != ends {
 		t.Errorf("promised until %d, want %d", got, ends)
 	}

@@ -16,8 +16,8 @@ import (
 // disks are full. Then list it either in MayUseReserve or here.
 func TestWhoMayUseTheReserve(t *testing.T) {
 	needSpace := strings.Fields(`Genesis SecretPut SecretRestore SecretPutOnce MetadataPut VaultCreate KeyAdd
-		Delegation Share UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut RootKeyRotate
-		PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
+		Delegation Share UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut
+		RootKeyRotate PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
 		RotationReset ConsumerPut ConsumerAck ConsumerLeave LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm
 		KeyHoldersCommit KeyHoldersAbort MembershipSet LevelRaise Backup BackupVerified SSOProvider Upstream
@@ -43,7 +43,7 @@ func TestWhoMayUseTheReserve(t *testing.T) {
 		if may("node/n1", k.Body) == denied || denied && may("user/admin", k.Body) {
 			t.Errorf("%s: listed as needing space: %v, but MayUseReserve disagrees", name, denied)
 		}
-		for _, other := range []string{"anonymous", "user/nobody", "workload/job"} {
+		for _, other := range []string{"anonymous", "user/nobody", "workload/ml/job"} {
 			if may(other, k.Body) != slices.Contains(byKeyHolders, name) {
 				t.Errorf("%s by %s: may use the reserve: %v", name, other, may(other, k.Body))
 			}

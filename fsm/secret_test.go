@@ -52,12 +52,12 @@ func TestPutOnceIsRecognizedForAWhile(t *testing.T) {
 func TestRetriedLoginTakesOneUse(t *testing.T) {
 	w := longLoginFixture(t)
 	id := w.do(&fsm.SecretIDPut{
-		SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "train", Expires: w.Now() + hour, Uses: 2},
+		SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "ml/train", Expires: w.Now() + hour, Uses: 2},
 	})
 	w.ok(id)
 	login := func(token string) *fsm.Login {
 		return &fsm.Login{
-			Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("two"), ClientKey: []byte("k"),
+			Token: w.Token("workload/ml/train", token), SecretID: fsmtest.HashOf("two"), ClientKey: []byte("k"),
 		}
 	}
 	for _, token := range []string{"first", "second"} {

@@ -21,19 +21,19 @@ func startCredentials(t *testing.T) (*fixture, map[string]func(token string) fsm
 	w.later(60_000)
 	w.putStartID("once", 0)
 	return w, map[string]func(string) fsm.Command{
-		"JWT":       func(token string) fsm.Command { return w.Federated(w.s, "b", token, "jwt") },
+		"JWT":       func(token string) fsm.Command { return w.Federated(w.s, "ml/b", token, "jwt") },
 		"secret ID": func(token string) fsm.Command { return w.loginWithStartID("once", token) },
 	}
 }
 
 func (w *fixture) putStartID(id string, uses uint32) {
 	w.ok(w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{
-		Hash: fsmtest.HashOf(id), Workload: "train", Expires: w.Now() + hour, Uses: uses,
+		Hash: fsmtest.HashOf(id), Workload: "ml/train", Expires: w.Now() + hour, Uses: uses,
 	}}))
 }
 
 func (w *fixture) loginWithStartID(id, token string) fsm.Command {
-	c := w.login("workload/train", token)
+	c := w.login("workload/ml/train", token)
 	c.Body.(*fsm.Login).SecretID = fsmtest.HashOf(id)
 	return c
 }
@@ -53,7 +53,7 @@ func TestStartIsOneRecord(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Put("ml", "db", 2))
 	for _, stored := range []bool{false, true} {
-		r := w.want(fsm.CodeOK, fsmtest.StartWith(w.Federated(w.s, "b", "job", "jwt"), stored, startRef,
+		r := w.want(fsm.CodeOK, fsmtest.StartWith(w.Federated(w.s, "ml/b", "job", "jwt"), stored, startRef,
 			fsm.Ref{Vault: "ml", Path: "db", Version: 1}))
 		if w.hasToken("job") != stored {
 			t.Errorf("the token is stored: %t", !stored)
@@ -66,7 +66,7 @@ func TestStartIsOneRecord(t *testing.T) {
 				t.Errorf("part %d has another leaf", one.PartNumber)
 			}
 		}
-		want := []string{"0 login workload/train@0", "1 inject ml/db@2", "2 inject ml/db@1"}
+		want := []string{"0 login workload/ml/train@0", "1 inject ml/db@2", "2 inject ml/db@1"}
 		if !slices.Equal(got, want) {
 			t.Errorf("got %q", got)
 		}
@@ -79,7 +79,7 @@ func TestStartIsOneRecord(t *testing.T) {
 
 func TestStartWithExpiredJWT(t *testing.T) {
 	w := federated(t, nil)
-	c := fsmtest.StartWith(w.Federated(w.s, "b", "job", "jwt"), false, startRef)
+	c := fsmtest.StartWith(w.Federated(w.s, "ml/b", "job", "jwt"), false, startRef)
 	w.later(600_000)
 	if r := w.want(fsm.CodeExpired, c); r.Value != nil || w.leaf(r.Audit).Parts[0].Version != 0 {
 		t.Errorf("released %+v", r.Value)
@@ -136,9 +136,9 @@ func TestLateAttemptIsRejected(t *testing.T) {
 	}}))
 	tested := map[uint16]bool{}
 	for i, attempt := range []func(name string) fsm.Command{
-		func(name string) fsm.Command { return w.login("workload/train", name) },
+		func(name string) fsm.Command { return w.login("workload/ml/train", name) },
 		func(name string) fsm.Command {
-			return fsmtest.StartWith(w.login("workload/train", name), true, startRef)
+			return fsmtest.StartWith(w.login("workload/ml/train", name), true, startRef)
 		},
 		func(name string) fsm.Command { return w.Lease(w.newLease(name)) },
 		func(name string) fsm.Command {
@@ -174,7 +174,7 @@ func TestSearchFindsParts(t *testing.T) {
 	w.ok(w.Put("ml", "dir/rare", 1))
 	for i := range 600 {
 		refs := []fsm.Ref{startRef, {Vault: "ml", Path: "dir/rare"}, {Vault: "ml", Path: "absent"}}
-		w.apply(fsmtest.StartWith(w.login("workload/"+[]string{"train", "eval"}[i%2], "job"), false, refs[:i%7%4]...),
+		w.apply(fsmtest.StartWith(w.login("workload/ml/"+[]string{"train", "eval"}[i%2], "job"), false, refs[:i%7%4]...),
 			w.Read("user/alice", startRef))
 	}
 	var all []fsm.AuditRecord
@@ -186,9 +186,9 @@ func TestSearchFindsParts(t *testing.T) {
 	among := func(names []string, have string) bool {
 		return names == nil || names[0] == have || names[0] == "ml/dir/" && have == "ml/dir/rare"
 	}
-	for _, principals := range [][]string{nil, {"workload/eval"}} {
+	for _, principals := range [][]string{nil, {"workload/ml/eval"}} {
 		for _, actions := range [][]string{nil, {"login"}, {"inject"}} {
-			for _, resources := range [][]string{nil, {"ml/db"}, {"ml/dir/"}, {"ml/absent"}, {"workload/eval"}} {
+			for _, resources := range [][]string{nil, {"ml/db"}, {"ml/dir/"}, {"ml/absent"}, {"workload/ml/eval"}} {
 				for _, where := range []func(fsm.AuditRecord) bool{nil, released} {
 					q := fsm.AuditQuery{Principals: principals, Actions: actions, Resources: resources, Where: where}
 					var got, want []fsm.AuditRecord

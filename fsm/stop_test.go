@@ -17,19 +17,19 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 	promote := func(version uint32) { w.ok(w.stage(version), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4)) }
 	retire := func() fsm.Command { return w.advance(fsm.RotationPromoted, fsm.RotationRetiring) }
 	finish := func() { w.ok(retire(), w.advance(fsm.RotationRetiring, fsm.RotationRetired)) }
-	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "thief"}}))
+	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/thief"}}))
 
 	promote(2)
-	w.want(fsm.CodeNotFound, stop("workload/nobody"))
+	w.want(fsm.CodeNotFound, stop("workload/ml/nobody"))
 	w.want(fsm.CodeSuperseded, retire())
 
 	// During the grace period, the stopped principal may know both versions.
-	w.ok(stop("workload/thief"))
+	w.ok(stop("workload/ml/thief"))
 	if finish(); !w.rotation().Requested {
 		t.Fatal("version 2 is not rotated")
 	}
 	promote(3)
-	w.ok(stop("workload/thief"))
+	w.ok(stop("workload/ml/thief"))
 	if finish(); w.rotation().Requested {
 		t.Error("the repeated stop rotates version 3")
 	}

@@ -12,9 +12,9 @@ import (
 func longLoginFixture(t *testing.T) *fixture {
 	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enroll("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
-	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
+	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}),
 		w.do(&fsm.SecretIDPut{
-			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour},
+			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "ml/train", Expires: w.Now() + 3*hour},
 		}),
 		w.bySecretID("t", "client", false))
 	return w
@@ -22,13 +22,13 @@ func longLoginFixture(t *testing.T) *fixture {
 
 func (w *fixture) bySecretID(token, client string, again bool) fsm.Command {
 	return w.do(&fsm.Login{
-		Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client),
+		Token: w.Token("workload/ml/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client),
 		ReplaceToken: again,
 	})
 }
 
 func (w *fixture) withToken(body fsm.Body) fsm.Command {
-	c := w.Command("workload/train", "lease", "ml/db", body)
+	c := w.Command("workload/ml/train", "lease", "ml/db", body)
 	c.Reads = w.reads(fsm.ObjToken(fsmtest.HashOf("t")))
 	return c
 }
@@ -47,12 +47,12 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 	w.later(2*hour + 1)
 	w.want(fsm.CodeOK, w.withToken(renew))
 	later := w.active("later")
-	read := w.Read("workload/train", fsm.Ref{Vault: "ml", Path: "db"}).Body
+	read := w.Read("workload/ml/train", fsm.Ref{Vault: "ml", Path: "db"}).Body
 	for _, body := range []fsm.Body{
 		nil, read, &fsm.LeaseCreate{Lease: w.newLease("new")}, &fsm.LeaseRenew{ID: later.ID, Expires: later.Expires},
 		&fsm.LeaseRevoke{ID: later.ID},
-		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/train"},
-		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/train", "other"))},
+		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/ml/train"},
+		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/ml/train", "other"))},
 	} {
 		// In the same entry, put a record before the command that has the same read set and is
 		// allowed with the expired token. The command must not benefit from that record's check.
@@ -70,9 +70,9 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 
 func TestRevocationEndsLongLogins(t *testing.T) {
 	for _, revocation := range []fsm.Body{
-		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/train"},
+		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/ml/train"},
 		&fsm.CredentialRevoke{SecretID: fsmtest.HashOf("id")},
-		&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true},
+		&fsm.PrincipalDisable{Principal: "workload/ml/train", Disabled: true},
 	} {
 		for _, age := range []int64{0, hour} {
 			w := longLoginFixture(t)

@@ -32,7 +32,7 @@ func text(i, n int) string {
 
 // The test overfills each cache while measuring the heap, and checks the limits in docs/reference/limits.md.
 func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
-	principal := func(i int) string { return "workload/" + text(i, 64) }
+	principal := func(i int) string { return "workload/" + text(i, 64) + "/" + text(i, 64) }
 	addr := func(i int) netip.Addr {
 		return netip.AddrFrom16([16]byte{0x20, 1, 0xff, byte(i >> 16), byte(i >> 8), byte(i)})
 	}

@@ -63,7 +63,7 @@ func FuzzLabel(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		for _, check := range []check{Vault, Workload, Node, Policy, User} {
+		for _, check := range []check{Vault, partOf(Workload, "ml/", ""), Node, Policy, User} {
 			got, err := check(s)
 			if err != nil {
 				continue

@@ -8,8 +8,19 @@ import (
 
 type check func(string) (string, error)
 
+// partOf returns a check of the part of a name between a fixed prefix and suffix.
+func partOf(whole check, prefix, suffix string) check {
+	return func(s string) (string, error) {
+		got, err := whole(prefix + s + suffix)
+		return strings.TrimSuffix(strings.TrimPrefix(got, prefix), suffix), err
+	}
+}
+
 func TestLabels(t *testing.T) {
-	labels := map[string]check{"vault": Vault, "user": User, "workload": Workload, "node": Node, "policy": Policy}
+	labels := map[string]check{"vault": Vault, "user": User, "node": Node, "policy": Policy}
+	for what, check := range map[string]check{"workload": Workload, "binding": Binding} {
+		labels[what], labels[what+"'s vault"] = partOf(check, "ml/", ""), partOf(check, "", "/train")
+	}
 	good := []string{"a", "0", "ml", "train-1", "a.b", "a_b", "x-y-z", strings.Repeat("v", 64)}
 	bad := map[string]string{
 		"empty":            "",
@@ -236,20 +247,42 @@ func TestParseReference(t *testing.T) {
 
 func TestParsePrincipal(t *testing.T) {
 	for s, want := range map[string]Principal{
-		"user/alice":     {KindUser, "alice"},
-		"user/a@b.org":   {KindUser, "a@b.org"},
-		"workload/train": {KindWorkload, "train"},
-		"node/n1":        {KindNode, "n1"},
+		"user/alice":        {KindUser, "alice"},
+		"user/a@b.org":      {KindUser, "a@b.org"},
+		"workload/ml/train": {KindWorkload, "ml/train"},
+		"node/n1":           {KindNode, "n1"},
 	} {
 		if got, err := ParsePrincipal(s); err != nil || got != want || got.String() != s {
 			t.Errorf("%s: %v, %v", s, got, err)
 		}
 	}
 	for _, s := range []string{
-		"", "alice", "user/", "/alice", "user/Alice", "User/alice", "user//alice", "user/a/b", "role/x", "workload/a@b",
-		"users/alice", "user/alice ",
+		"", "alice", "user/", "/alice", "user/Alice", "User/alice", "user//alice", "user/a/b", "role/x", "workload/ml/a@b",
+		"users/alice", "user/alice ", "workload/train", "workload/ml/", "workload/ml/a/b", "group/vision",
 	} {
 		if got, err := ParsePrincipal(s); !errors.Is(err, ErrNotCanonical) || !got.IsZero() {
+			t.Errorf("%q: %v, %v; want a rejection", s, got, err)
+		}
+	}
+}
+
+func TestParseGrantee(t *testing.T) {
+	for s, want := range map[string]Principal{
+		"alice":                {KindUser, "alice"},
+		"user/alice":           {KindUser, "alice"},
+		"workload/ml/train":    {KindWorkload, "ml/train"},
+		"group//Org/ML Vision": {KindGroup, "/Org/ML Vision"},
+	} {
+		got, err := ParseGrantee(s)
+		if err != nil || got != want || (got.Vault() == "ml") != (want.Kind == KindWorkload) {
+			t.Errorf("%s: %v in vault %q, %v", s, got, got.Vault(), err)
+		}
+	}
+	for _, s := range []string{
+		"", "Alice", "ml/train", "workload/train", "group/", "group/ a", "group/a ", "group/a\nb", "group/a\x00",
+		"group/a\xff", "group/a\u202eb", "group/" + strings.Repeat("g", MaxGroup+1),
+	} {
+		if got, err := ParseGrantee(s); !errors.Is(err, ErrNotCanonical) {
 			t.Errorf("%q: %v, %v; want a rejection", s, got, err)
 		}
 	}

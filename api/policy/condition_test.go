@@ -42,7 +42,7 @@ func TestConditionsThatAreRejected(t *testing.T) {
 		`context.time > datetime("2026-01-01")`:                                          "time",
 		`context.claims.hasTag(context.claims.getTag("a"))`:                              "line 1",
 		`context.claims.hasTag(if context.claims.hasTag("a") then "b" else "c")`:         "names its claims",
-		`principal == Hizo::Workload::"x"`:                                               "no claim",
+		`principal == Hizo::Workload::"ml/x"`:                                            "no claim",
 		`repository == "org/model"`:                                                      "line 1",
 		"context.claims.hasTag(\"a\") &&\n&& true":                                       "line 2",
 		strings.Repeat("!", 100) + `context.claims.hasTag("a")`:                          "deep",

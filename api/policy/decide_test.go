@@ -21,10 +21,10 @@ func inject(path string) Request {
 func TestDecideNamesWhoDecided(t *testing.T) {
 	set := compile(t,
 		Source{
-			"b-permit", `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
+			"b-permit", `permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
 		},
 		Source{
-			"a-permit", `permit(principal == Hizo::Workload::"other", action, resource); permit(principal is Hizo::Workload, action, resource);`,
+			"a-permit", `permit(principal == Hizo::Workload::"ml/other", action, resource); permit(principal is Hizo::Workload, action, resource);`,
 		},
 		Source{"c-forbid", `forbid(principal, action, resource == Hizo::Secret::"ml/locked");`},
 	)
@@ -77,7 +77,7 @@ func TestFailingPolicies(t *testing.T) {
 		}, false, "g f", 1},
 		{"a failing forbid alone", []Source{{"f", "forbid" + fails}}, false, "f", 1},
 		{"a forbid for others does not fail", []Source{{
-			"f", `forbid(principal == Hizo::Workload::"other", action, resource) when { context.missing };`,
+			"f", `forbid(principal == Hizo::Workload::"ml/other", action, resource) when { context.missing };`,
 		}, {"q", permit}}, true, "q", 0},
 	} {
 		d := compile(t, c.sources...).Decide(inject("db"))
@@ -120,10 +120,10 @@ func TestFacts(t *testing.T) {
 		{`resource.path like "train/*" && resource.vault == "ml"`, base, with(func(r *Request) {
 			r.Resource = Secret("ml", "other/db")
 		}), true},
-		{`principal.name like "tr*"`, base, with(func(r *Request) { r.Principal.Name = "x" }), true},
+		{`principal.name like "ml/tr*"`, base, with(func(r *Request) { r.Principal.Name = "ml/x" }), true},
 		{`resource in Hizo::Vault::"ml"`, base, with(func(r *Request) { r.Resource = Secret("mm", "train/db") }), true},
 		{
-			`[principal, Hizo::Workload::"x"].contains(Hizo::Workload::"train") && {"a": [resource.path]}.a.contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true,
+			`[principal, Hizo::Workload::"ml/x"].contains(Hizo::Workload::"ml/train") && {"a": [resource.path]}.a.contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true,
 		},
 		{`if context.method == "x" then false else resource.path == "train/db"`, base, with(func(r *Request) {
 			r.Method = "x"
@@ -232,10 +232,11 @@ func randomSources(r *rand.Rand) []Source {
 		for range 1 + r.IntN(3) {
 			fmt.Fprintf(&text, "%s(%s, %s, %s)%s;\n",
 				pick(r, "permit", "permit", "permit", "forbid"),
-				pick(r, "principal", `principal == Hizo::Workload::"train"`, `principal == Hizo::User::"alice"`,
+				pick(r, "principal", `principal == Hizo::Workload::"ml/train"`, `principal == Hizo::User::"alice"`,
 					`principal in Hizo::Role::"SecurityEngineer"`,
 					`principal in Hizo::Role::"PipelineOwner"`, `principal is Hizo::Workload`,
-					`principal is Hizo::User in Hizo::Role::"PipelineOwner"`, `principal in Hizo::Workload::"train"`),
+					`principal is Hizo::User in Hizo::Role::"PipelineOwner"`, `principal in Hizo::Workload::"ml/train"`,
+					`principal in Hizo::Vault::"ml"`, `principal in Hizo::Vault::"hr"`, `principal in Hizo::Role::"Writer"`),
 				pick(r, "action", `action == Hizo::Action::"inject"`,
 					`action in [Hizo::Action::"inject", Hizo::Action::"list"]`, `action in Hizo::Action::"reveal"`,
 					`action in []`),
@@ -256,13 +257,14 @@ func randomRequest(r *rand.Rand) Request {
 	return Request{
 		Principal: pick(r, alice, bob, train, train, n1),
 		Roles: pick(r, nil, []string{SecurityEngineer}, []string{PipelineOwner}, []string{Operator, PipelineOwner},
-			Roles()),
+			[]string{Writer}, Roles()),
 		Action: pick(r, Inject, Inject, List, Reveal, Versions, Put, PolicyPut),
 		Resource: pick(r, Secret("ml", "db"), Secret("ml", "other"), Secret("hr", "db"), Vault("ml"),
 			Vault("hr"), System()),
-		Time:   time.Unix(1_700_000_000, 0),
-		Addr:   pick(r, netip.Addr{}, netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("10.0.0.1")),
-		Method: pick(r, "password", "secret-id"),
+		Time:    time.Unix(1_700_000_000, 0),
+		Addr:    pick(r, netip.Addr{}, netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("10.0.0.1")),
+		Method:  pick(r, "password", "secret-id"),
+		Foreign: r.IntN(8) == 0,
 	}
 }
 
@@ -292,7 +294,7 @@ func BenchmarkDecide(b *testing.B) {
 	for _, n := range []int{0, 50, 500} {
 		var plain, conditional []Source
 		for i := range n {
-			scope := fmt.Sprintf(`permit(principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"v%d")`, i, i%7)
+			scope := fmt.Sprintf(`permit(principal == Hizo::Workload::"ml/w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"v%d")`, i, i%7)
 			plain = append(plain, Source{fmt.Sprintf("p%d", i), scope + ";"})
 			conditional = append(conditional, Source{fmt.Sprintf("p%d", i), fmt.Sprintf(
 				`permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { resource.path like "w%d/*" && context.method == "secret-id" };`, i)})
@@ -310,7 +312,7 @@ func BenchmarkDecide(b *testing.B) {
 			Principal: alice, Roles: []string{SecurityEngineer}, Action: Reveal, Resource: Secret("v3", "w3/db"),
 		})
 		w := Request{
-			Principal: name.Principal{Kind: name.KindWorkload, Name: "w3"}, Action: Inject, Resource: Secret("v3",
+			Principal: name.Principal{Kind: name.KindWorkload, Name: "ml/w3"}, Action: Inject, Resource: Secret("v3",
 				"w3/db"), Method: "secret-id", Time: time.Unix(1_700_000_000, 0), Addr: netip.MustParseAddr("10.0.0.1"),
 		}
 		run("inject", plain, w)

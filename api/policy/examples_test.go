@@ -22,7 +22,7 @@ func TestPathsOfOtherVaultsHideNoPermission(t *testing.T) {
 	}
 	for vault, want := range map[string]bool{"a": true, "b": true, "c": false} {
 		if got := set.AllowsSomeSecret(Request{
-			Principal: name.Principal{Kind: name.KindWorkload, Name: "w"}, Action: Versions,
+			Principal: name.Principal{Kind: name.KindWorkload, Name: "ml/w"}, Action: Versions,
 		}, vault); got != want {
 			t.Errorf("a right in %s: %t", vault, got)
 		}

@@ -13,12 +13,12 @@ func TestExplain(t *testing.T) {
 		Source{"freeze", `forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/frozen");`},
 		Source{
 			"by-repository",
-			`permit(principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml") when { context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/eval" };`,
+			`permit(principal == Hizo::Workload::"ml/eval", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml") when { context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/eval" };`,
 		},
 		Source{"broken", `forbid(principal, action, resource == Hizo::Secret::"ml/broken") when { context.missing };`},
 	)
 	eval := train
-	eval.Name = "eval"
+	eval.Name = "ml/eval"
 	var b strings.Builder
 	for _, r := range []Request{
 		{Principal: train, Action: Inject, Resource: Secret("ml", "db")},
@@ -35,6 +35,7 @@ func TestExplain(t *testing.T) {
 		{Principal: alice, Roles: []string{Operator}, Action: ClusterApprove, Resource: System()},
 		{Principal: alice, Action: AuditRead, Resource: System()},
 		{Principal: train, Action: Put, Resource: Secret("ml", "db")},
+		{Principal: train, Action: Inject, Resource: Secret("hr", "db"), Granted: true, Foreign: true},
 		{Principal: alice, Action: TokenRenew, Resource: Identity(bob)},
 		{Principal: alice, Action: "fly", Resource: System()},
 	} {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +18,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 var (
 	alice = name.Principal{Kind: name.KindUser, Name: "alice"}
 	bob   = name.Principal{Kind: name.KindUser, Name: "bob"}
-	train = name.Principal{Kind: name.KindWorkload, Name: "train"}
+	train = name.Principal{Kind: name.KindWorkload, Name: "ml/train"}
 	n1    = name.Principal{Kind: name.KindNode, Name: "n1"}
 )
 
@@ -45,10 +46,10 @@ func resourceOf(a Action) Resource {
 		return LeaseRole("ml", "db")
 	case Connect, UpstreamPut, UpstreamCheck, UpstreamDelete:
 		return Upstream("ml", "db")
-	case List, VaultCreate, ConsumerList, VaultRotateKey:
+	case List, VaultCreate, ConsumerList, VaultRotateKey, VaultDelegate, ShareAdd, ShareRemove, ShareList:
 		return Vault("ml")
 	case RoleGrant, RoleRevoke:
-		return Role(Operator)
+		return Role(Operator, "")
 	case UserDisable, PasswordSet, CertificateIssue, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke:
 		return Identity(bob)
 	}
@@ -61,7 +62,7 @@ const widest = `permit(principal, action, resource);`
 // owners is a typical policy that a SecurityEngineer writes for a pipeline.
 const owners = `
 permit(principal in Hizo::Role::"PipelineOwner", action in [Hizo::Action::"list", Hizo::Action::"versions"], resource in Hizo::Vault::"ml");
-permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");
+permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");
 `
 
 // freeze is a typical policy that a SecurityEngineer writes to stop a pipeline.
@@ -78,8 +79,10 @@ func TestMatrix(t *testing.T) {
 		{"Operator", alice, []string{Operator}},
 		{"Auditor", alice, []string{Auditor}},
 		{"Owner", alice, []string{PipelineOwner}},
+		{"Writer", alice, []string{Writer}},
 		{"no role", alice, nil},
 		{"workload", train, nil},
+		{"workload+Writer", train, []string{Writer}},
 		{"workload+SecEng", train, []string{SecurityEngineer}},
 		{"node+all", n1, Roles()},
 		{"nobody", name.Principal{}, Roles()},
@@ -195,7 +198,8 @@ func TestCustomPoliciesNeverWiden(t *testing.T) {
 			for _, action := range Actions() {
 				r := Request{Principal: principal, Roles: roles, Action: action, Resource: resourceOf(action)}
 				before, after := bare.Decide(r).Allowed, put.Decide(r).Allowed
-				if after && !before && !grantable[action] {
+				writerDeletes := (action == Delete || action == Destroy) && slices.Contains(roles, Writer)
+				if after && !before && !grantable[action] && !writerDeletes {
 					t.Errorf("a put policy gave %s to %s with %v", action, principal, roles)
 				}
 				if before && !after {
@@ -228,6 +232,11 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 					principal == train ||
 					(action == List || action == Versions || action == Watch || action == ConsumerList) &&
 						(principal == train || principal == alice && role == PipelineOwner)
+				if role == Writer && principal != n1 && action.IsCustomizable() {
+					// A Writer lists without a policy, and deletes with one.
+					canBeGranted = canBeGranted && action != List && action != Versions ||
+						action == Delete || action == Destroy
+				}
 				if !d.Allowed && len(d.Policies) == 0 && !canBeGranted {
 					t.Errorf("%s by %s with %q is not permitted, and not forbidden either", action, principal, role)
 				}
@@ -266,20 +275,51 @@ func TestCustomForbidsCannotLockUsersOut(t *testing.T) {
 func TestGrantMatrix(t *testing.T) {
 	set := compile(t)
 	for _, held := range append(Roles(), "", "securityengineer") {
-		for _, role := range append(Roles(), "", "Root", "securityengineer") {
-			want := held == SecurityEngineer && IsRole(role)
-			if got := CanGrant([]string{held}, role); got != want {
-				t.Errorf("CanGrant(%q, %q) is %v", held, role, got)
-			}
-			if !IsRole(role) {
-				continue
-			}
+		for _, role := range Roles() {
+			want := held == SecurityEngineer
 			for _, action := range []Action{RoleGrant, RoleRevoke} {
-				d := set.Decide(Request{Principal: alice, Roles: []string{held}, Action: action, Resource: Role(role)})
+				d := set.Decide(Request{Principal: alice, Roles: []string{held}, Action: action, Resource: Role(role, "")})
 				if d.Allowed != want {
 					t.Errorf("%s of %s by %q: the policies say %v, the matrix %v", action, role, held, d.Allowed, want)
 				}
 			}
+		}
+	}
+}
+
+func TestWhoCanHoldARole(t *testing.T) {
+	group := name.Principal{Kind: name.KindGroup, Name: "vision"}
+	for p, want := range map[name.Principal]string{
+		alice: "SecurityEngineer@ SecurityEngineer@ml SecurityEngineer@hr Operator@ Auditor@ " +
+			"PipelineOwner@ PipelineOwner@ml PipelineOwner@hr Writer@ml Writer@hr",
+		group: "PipelineOwner@ml PipelineOwner@hr Writer@ml Writer@hr",
+		train: "Writer@ml",
+		n1:    "",
+	} {
+		var got []string
+		for _, role := range append(Roles(), "", "Root", "securityengineer") {
+			for _, vault := range []string{"", "ml", "hr"} {
+				if CanHold(p, role, vault) {
+					got = append(got, role+"@"+vault)
+				}
+			}
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s can hold %v, want %s", p, got, want)
+		}
+	}
+}
+
+// Without a share, neither a role, a pipeline nor a policy gives a workload anything in another vault.
+func TestNothingPermitsAForeignRequest(t *testing.T) {
+	set := compile(t, Source{"widest", widest})
+	guest := name.Principal{Kind: name.KindWorkload, Name: "hr/train"}
+	for _, action := range secretActions() {
+		r := Request{
+			Principal: guest, Roles: Roles(), Action: action, Resource: resourceOf(action), Granted: true, Foreign: true,
+		}
+		if d := set.Decide(r); d.Allowed {
+			t.Errorf("%s is permitted by %v", action, d.Policies)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 func TestReachAgreesWithEveryLogin(t *testing.T) {
 	tests := []string{
-		`principal.name == "train"`, `principal.name == "other"`, `context.granted`, `context.method == "jwt"`,
+		`principal.name == "ml/train"`, `principal.name == "ml/other"`, `context.granted`, `context.method == "jwt"`,
 		`context.claims.hasTag("ref")`,
 	}
 	var conditions []string
@@ -31,7 +31,7 @@ func TestReachAgreesWithEveryLogin(t *testing.T) {
 				t.Fatal(err)
 			}
 			r := policy.Request{
-				Principal: name.Principal{Kind: name.KindWorkload, Name: "train"}, Action: policy.Inject,
+				Principal: name.Principal{Kind: name.KindWorkload, Name: "ml/train"}, Action: policy.Inject,
 				Resource: policy.Secret("ml", "db"), Granted: granted,
 			}
 			reach, allowed := set.Reach(r), 0

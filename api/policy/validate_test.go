@@ -57,7 +57,7 @@ func TestShippedPoliciesFitTheSchema(t *testing.T) {
 func TestValidate(t *testing.T) {
 	for _, text := range []string{
 		widest, owners,
-		`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`,
+		`permit(principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`,
 		`@why("audit finding 7") forbid(principal, action == Hizo::Action::"reveal", resource in Hizo::Vault::"hr") unless { context has addr && context.addr.isLoopback() };`,
 		"// a comment with ((((\n" + widest,
 		`forbid(principal, action in [Hizo::Action::"put", Hizo::Action::"destroy"], resource) when { resource.path like "((((*" };`,
@@ -95,9 +95,10 @@ func TestValidate(t *testing.T) {
 			"unknown role",
 		},
 		{
-			`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`, 1,
+			`permit(principal == Hizo::Workload::"ml/Train", action == Hizo::Action::"inject", resource);`, 1,
 			21, "upper-case",
 		},
+		{`permit(principal == Hizo::Workload::"train", action, resource);`, 1, 21, "VAULT/NAME"},
 		{`permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/../x");`, 1, 65, ".."},
 		{`permit(principal, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml/");`, 1, 65, "vault name"},
 		{injects + ` when { resource in Hizo::Vault::"ML" };`, 1, 82, "vault name"},
@@ -112,7 +113,7 @@ func TestValidate(t *testing.T) {
 		{`permit(principal == ?principal, action, resource);`, 1, 22, "expected ident"},
 		{`permit(principal, action == Hizo::Action::"reveal", resource);`, 1, 29, "cannot be permitted"},
 		{
-			`permit(principal, action in [Hizo::Action::"list", Hizo::Action::"destroy"], resource);`, 1, 52,
+			`permit(principal, action in [Hizo::Action::"list", Hizo::Action::"undelete"], resource);`, 1, 52,
 			"cannot be permitted",
 		},
 		{`permit(principal, action == Hizo::Action::"role.grant", resource);`, 1, 29, "shipped policies alone"},
@@ -225,12 +226,12 @@ func FuzzValidate(f *testing.F) {
 		// the cluster. Nor can it allow a user to inject secrets outside a pipeline.
 		for _, r := range []Request{
 			{
-				Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal,
+				Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner, Writer}, Action: Reveal,
 				Resource: Secret("ml", "db"),
 			},
 			{Principal: train, Action: Reveal, Resource: Secret("ml", "db")},
 			{Principal: alice, Roles: Roles(), Action: Inject, Resource: Secret("ml", "db")},
-			{Principal: train, Action: RoleGrant, Resource: Role(SecurityEngineer)},
+			{Principal: train, Action: RoleGrant, Resource: Role(SecurityEngineer, "")},
 			{Principal: alice, Roles: []string{Operator}, Action: PolicyPut, Resource: System()},
 			{Principal: train, Action: Put, Resource: Secret("ml", "db")},
 			{Principal: train, Action: Open, Resource: Pipeline("ml", "train")},

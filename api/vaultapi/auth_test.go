@@ -64,15 +64,16 @@ func TestWorkloadLogins(t *testing.T) {
 	t.Parallel()
 	c, alice := start(t, apitest.Options{})
 	ctx, anonymous, identities := t.Context(), alice.as(""), c.Engineer.Identities()
-	must(identities.CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "train"}))
+	c.Vault("ml")
+	must(identities.CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/train"}))
 
 	var tokens []string
 	for _, uses := range []uint32{1, 3} {
 		id := must(identities.CreateSecretID(ctx,
-			&hizov1.CreateSecretIDRequest{Workload: "train", Uses: uses})).GetSecretId()
-		anonymous.want(`PUT auth/approle/login {"role_id":"other","secret_id":"`+id+`"}`, 400,
+			&hizov1.CreateSecretIDRequest{Workload: "ml/train", Uses: uses})).GetSecretId()
+		anonymous.want(`PUT auth/approle/login {"role_id":"ml/other","secret_id":"`+id+`"}`, 400,
 			"invalid role or secret ID")
-		login := `PUT auth/approle/login {"role_id":"train","secret_id":"` + id + `"}`
+		login := `PUT auth/approle/login {"role_id":"ml/train","secret_id":"` + id + `"}`
 		for range uses {
 			tokens = append(tokens, anonymous.want(login, 200, `"policies":["workload"]`).Auth.Token)
 		}
@@ -96,14 +97,14 @@ func TestWorkloadLogins(t *testing.T) {
 		Issuer: &hizov1.Issuer{Name: "ci", Url: ci.URL, Keys: ci.JWKS()},
 	}))
 	must(c.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
-		Name: "main", Issuer: "ci", Workload: "train",
+		Name: "ml/main", Issuer: "ci", Workload: "ml/train",
 		Match: []*hizov1.Claim{{Name: "repository", Value: "org/model"}, {Name: "ref", Value: "refs/heads/main"}},
 	}}))
-	for mount, role := range map[string]string{"jwt": `"train"`, "kubernetes": `""`, "gitlab": "null"} {
+	for mount, role := range map[string]string{"jwt": `"ml/train"`, "kubernetes": `""`, "gitlab": "null"} {
 		const login = `PUT auth/%s/login {"role":%s,"jwt":%q}`
-		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub(audience, nil)), 200, `"role":"train"`)
+		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub(audience, nil)), 200, `"role":"ml/train"`)
 		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
-		anonymous.want(fmt.Sprintf(login, mount, `"other"`, ci.GitHub(audience, nil)), 400)
+		anonymous.want(fmt.Sprintf(login, mount, `"ml/other"`, ci.GitHub(audience, nil)), 400)
 	}
 }
 

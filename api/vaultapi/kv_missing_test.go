@@ -71,7 +71,7 @@ func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	// This caller cannot see whether the other secret exists, and must not learn it.
 	narrow := alice.as(c.User("carol", "SecurityEngineer").Token)
-	c.Workload("unused", `forbid(principal == Hizo::User::"carol", action == Hizo::Action::"versions",
+	c.Workload("ml/unused", `forbid(principal == Hizo::User::"carol", action == Hizo::Action::"versions",
 		resource in Hizo::Vault::"two") when { resource.path like "*/*" };`)
 	for _, path := range []string{"m", "kv"} {
 		narrow.want("GET two/"+path+"/metadata", 200)

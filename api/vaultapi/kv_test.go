@@ -156,8 +156,8 @@ func testMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 
 func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "db", "password", "hunter2")
-	job := alice.as(c.Workload("job",
-		`permit(principal == Hizo::Workload::"job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
+	job := alice.as(c.Workload("ml/job",
+		`permit(principal == Hizo::Workload::"ml/job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
 	job.want("GET ml/data/db", 403, `["permission denied",`, "hizo agent", "hizo run")
 	job.want("GET ml/metadata/db", 200)
 	job.want("GET sys/internal/ui/mounts/ml/db", 200)

@@ -15,14 +15,15 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want(ask+`{}`, 400)
 	alice.as("").want(ask+`{"path":"sys/raw"}`, 403)
 
-	reader := alice.as(c.Workload("reader",
-		`permit(principal == Hizo::Workload::"reader", action == Hizo::Action::"versions", resource in Hizo::Vault::"ml");`).Token)
+	reader := alice.as(c.Workload("ml/reader",
+		`permit(principal == Hizo::Workload::"ml/reader", action == Hizo::Action::"versions", resource in Hizo::Vault::"ml");`).Token)
 	reader.want(ask+`{"paths":["ml/data/a","ml/metadata/a"]}`, 200,
 		`"data":{"ml/data/a":["deny"],"ml/metadata/a":["read"]}`)
 	for _, path := range []string{"ml", "ml/new", "ml/data/new"} {
 		reader.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/`)
 	}
 	c.Vault("theirs")
+	c.Share("theirs", "ml") // so that only the policies decide
 	reader.want("GET sys/internal/ui/mounts/theirs/new", 403)
 
 	// `vault kv get -mount=ml db/main` asks for the capabilities on the vault, without the secret's
@@ -34,11 +35,11 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 		`resource) when { resource in [Hizo::Secret::"ml/db/main"] }`,
 	} {
 		who := fmt.Sprint("narrow", i)
-		narrow := alice.as(c.Workload(who,
-			`permit(principal == Hizo::Workload::"`+who+`", action == Hizo::Action::"versions", `+covered+";").Token)
+		narrow := alice.as(c.Workload("ml/"+who,
+			`permit(principal == Hizo::Workload::"ml/`+who+`", action == Hizo::Action::"versions", `+covered+";").Token)
 		narrow.want("GET sys/internal/ui/mounts/ml", 200, `"path":"ml/"`)
 		narrow.want("GET sys/internal/ui/mounts/theirs", 403)
 		narrow.want(ask+`{"path":"ml/metadata/other"}`, 200, `"capabilities":["deny"]`)
 	}
-	alice.as(c.Workload("nobody", "").Token).want("GET sys/internal/ui/mounts/ml", 403)
+	alice.as(c.Workload("ml/nobody", "").Token).want("GET sys/internal/ui/mounts/ml", 403)
 }

@@ -58,7 +58,7 @@ func start(t testing.TB, nodes int) *fixture {
 	})
 	w.secret()
 	w.role("db", "stub one")
-	w.ok(w.command("user/test", &fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+	w.ok(w.command("user/test", &fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}))
 	return w
 }
 
@@ -159,7 +159,7 @@ func (w *fixture) newLease(role string, expires int64) fsm.Lease {
 	leader := w.Leader()
 	r, _ := leader.Store().LeaseRole("ml", role)
 	l := fsm.Lease{
-		Vault: "ml", Role: role, Revision: r.Revision, Server: r.Server, Principal: "workload/train",
+		Vault: "ml", Role: role, Revision: r.Revision, Server: r.Server, Principal: "workload/ml/train",
 		Issued: leader.Store().Time(), Expires: expires, MaxExpires: expires, AdminVersion: 1,
 	}
 	rand.Read(l.ID[:])

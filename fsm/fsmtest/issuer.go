@@ -40,10 +40,15 @@ func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) 
 	return b.Command(body.Token.Principal, "login", body.Token.Principal, &body)
 }
 
+// binding returns the name of one of two claim bindings in the vault of a workload.
+func (r *Random) binding(workload string) string {
+	return path.Dir(workload) + "/" + r.name("binding", 2)
+}
+
 // federation returns a random command for issuers, claim bindings or logins with assertions.
 func (r *Random) federation(who string) fsm.Command {
 	workload := r.workload()
-	issuer, binding := r.name("issuer", 3), path.Dir(workload)+"/"+r.name("binding", 2)
+	issuer, binding := r.name("issuer", 3), r.binding(workload)
 	switch r.rng.IntN(12) {
 	case 0, 1, 2:
 		i := Issuer(issuer)

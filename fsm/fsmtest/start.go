@@ -24,7 +24,7 @@ func StartWith(login fsm.Command, storeToken bool, refs ...fsm.Ref) fsm.Command 
 // start returns a random fsm.Start command that logs in with an assertion or a secret ID.
 func (r *Random) start() fsm.Command {
 	var login fsm.Command
-	if binding, ok := r.store.ClaimBinding(r.name("binding", 4)); ok && r.rng.IntN(2) == 0 {
+	if binding, ok := r.store.ClaimBinding(r.binding(r.workload())); ok && r.rng.IntN(2) == 0 {
 		login = r.Federated(r.store, binding.Name, r.newToken(), r.name("assertion", 10))
 	} else {
 		principal := "workload/" + r.workload()
