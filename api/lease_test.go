@@ -344,17 +344,20 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		t.Errorf("somebody else than a SecurityEngineer makes a role: %v", err)
 	}
 	got := l.mustIssue()
-	for name, s := range map[string]*apitest.Session{"another workload": other, "an Operator": bob} {
-		if _, err := s.Leases().Get(ctx,
-			&hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	olga := l.User("olga", "Operator", "PipelineOwner")
+	for name, s := range map[string]*apitest.Session{"another workload": other, "an Operator": olga, "an Auditor": bob} {
+		reading := hizov1.ReasonPermissionDenied
+		if s == bob {
+			reading = ""
+		}
+		if _, err := s.Leases().Get(ctx, &hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != reading {
 			t.Errorf("%s sees it: %v", name, err)
 		}
 		if _, err := s.Leases().Revoke(ctx,
 			&hizov1.RevokeLeasesRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s revokes it: %v", name, err)
 		}
-		if _, err := s.Leases().List(ctx,
-			&hizov1.ListLeasesRequest{Role: "ml/db"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().List(ctx, &hizov1.ListLeasesRequest{Role: "ml/db"}); apitest.Reason(err) != reading {
 			t.Errorf("%s lists a role's: %v", name, err)
 		}
 		if _, err := s.Leases().Renew(ctx,

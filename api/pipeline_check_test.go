@@ -70,7 +70,8 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 	if len(got.Consumers) != 1 || len(got.Runs) == 0 || strings.Contains(got.String(), other.Principal) {
 		t.Errorf("want the runs and the consumer of workload/ml/train alone: %v", got)
 	}
-	for _, as := range []*apitest.Session{p.audit, other} {
+	must(p.audit.Pipelines().Check(ctx, req))
+	for _, as := range []*apitest.Session{p.User("otto", "Operator"), other} {
 		if _, err := as.Pipelines().Check(ctx, req); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s: %v", as.Principal, err)
 		}
@@ -128,7 +129,8 @@ func TestWhoCanGetAValue(t *testing.T) {
 			t.Errorf("%+v:\n got %s, %v", tt, got, err)
 		}
 	}
-	for _, as := range []*apitest.Session{p.owner, p.audit, p.train} {
+	must(p.audit.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: "ml/db"}))
+	for _, as := range []*apitest.Session{p.owner, p.train} {
 		if _, err := as.Policies().Who(ctx,
 			&hizov1.WhoCanRequest{Resource: "ml/none"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s: %v", as.Principal, err)

@@ -145,7 +145,9 @@ func TestSSOSettings(t *testing.T) {
 	other, fetched := w.User("olga", "Operator", "Auditor", "PipelineOwner").SSO(), w.idp.Fetched.Load()
 	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.PutProvider(ctx, w.settings())))
 	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})))
-	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
+	must(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})) // as an Auditor
+	w.rejected(hizov1.ReasonPermissionDenied,
+		errorOf(w.User("otto", "Operator", "PipelineOwner").SSO().ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
 	w.rejected(hizov1.ReasonPermissionDenied, errorOf(other.Unbind(ctx, &hizov1.UnbindRequest{User: "alice"})))
 	w.rejected("this port", errorOf(other.BeginBrowser(ctx, &hizov1.BeginSSORequest{})))
 	if stored, _ := w.Leader().Store().SSOProvider(); bytes.Contains(stored.ClientSecret, []byte("s3cret")) ||

@@ -81,7 +81,7 @@ func (w *logFixture) fill(entries int) {
 			if rng.IntN(40) == 0 {
 				a = fsm.Audit{Action: fsm.ActionJoin, Decision: fsm.Denied, Detail: fmt.Sprint("try ", i)}
 			}
-			commands[i] = fsm.Command{Principal: fmt.Sprint("workload/ml/w", rng.IntN(200)), Audits: []fsm.Audit{a}}
+			commands[i] = fsm.Command{Principal: fmt.Sprint("workload/w", rng.IntN(200)), Audits: []fsm.Audit{a}}
 		}
 		w.Time = w.Now() + 7
 		w.ok(commands...)
@@ -165,7 +165,7 @@ func (w *logFixture) compare() {
 		{},
 		{Resources: []string{"absent", "v1", "v1/dir1"}},
 		{Resources: []string{""}},
-		{Principals: []string{"user/", "workload/ml/w1"}},
+		{Principals: []string{"user/", "workload/w1"}},
 		{Resources: []string{"v1/"}, Actions: []string{"reveal", "inject"}},
 		{Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied }},
 	}

@@ -49,6 +49,7 @@ func TestCorrectionRevivesNoAssertion(t *testing.T) {
 			w := clockFixture(t)
 			issuer := fsmtest.Issuer("ci")
 			issuer.Once = true
+			w.ok(w.Vault("ml"))
 			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/train"}}), w.do(&fsm.IssuerPut{Issuer: issuer}),
 				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("ml/b", "ci", "ml/train")}))
 			start := w.s.Time()

@@ -104,7 +104,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjPolicy("x"),
 		ObjVault("x"), ObjSecret("v", "p"), "version/x", "data/x", ObjKey("mac"), "keygen/x", ObjMember("x"), "deal/x",
 		"checkpoint/x", "request/x",
-		ObjPipeline("v", "p"), ObjRunner("workload/ml/x"), ObjPipelineUser("v", "p", "user/x"),
+		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"),
 		ObjEncryptedVariableRevocation("v", "p", nil), "event/x", keyEvents,
 		"consumer/x", keyConsumers, objRecipients("v", "p"), objExposure("v", "p"),
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil), ObjSSO, ObjSSOAccount("x"), objSSOSubject("i", "s"),

@@ -99,9 +99,13 @@ type evaluation struct {
 
 func newEvaluation(r Request) *evaluation {
 	w := &evaluation{request: r, principal: principalUID(r.Principal)}
+	vault := r.Resource.Vault()
+	if r.Resource.IsAnyVault() {
+		vault = r.Principal.Vault()
+	}
 	if r.Principal.Kind == name.KindUser {
 		w.roles = r.Roles
-	} else if CanHold(r.Principal, Writer, r.Resource.Vault()) && slices.Contains(r.Roles, Writer) {
+	} else if CanHold(r.Principal, Writer, vault) && slices.Contains(r.Roles, Writer) {
 		w.roles = []string{Writer}
 	}
 	return w

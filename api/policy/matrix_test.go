@@ -48,6 +48,8 @@ func resourceOf(a Action) Resource {
 		return Upstream("ml", "db")
 	case List, VaultCreate, ConsumerList, VaultRotateKey, VaultDelegate, ShareAdd, ShareRemove, ShareList:
 		return Vault("ml")
+	case VaultList:
+		return AnyVault()
 	case RoleGrant, RoleRevoke:
 		return Role(Operator, "")
 	case UserDisable, PasswordSet, CertificateIssue, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke:

@@ -161,8 +161,9 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	job.want("GET ml/data/db", 403, `["permission denied",`, "hizo agent", "hizo run")
 	job.want("GET ml/metadata/db", 200)
 	job.want("GET sys/internal/ui/mounts/ml/db", 200)
+	auditor := alice.as(c.User("anna", "Auditor").Token)
 	for _, who := range []caller{
-		job, alice.as(c.User("bob", "Operator", "Auditor").Token), alice.as(""), alice.as("root"),
+		job, alice.as(c.User("bob", "Operator").Token), auditor, alice.as(""), alice.as("root"),
 	} {
 		for _, line := range []string{
 			"GET ml/data/db", "GET ml/data/absent", `PUT ml/data/db {"data":{}}`,
@@ -171,6 +172,10 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 			"GET sys/mounts",
 			"PUT ml/metadata/db {}",
 		} {
+			if who.token == auditor.token && (line == "LIST ml/metadata" || line == "GET sys/mounts") {
+				who.want(line, 200)
+				continue
+			}
 			who.with("Content-Type", "application/merge-patch+json").want(line, 403, "permission denied")
 		}
 	}

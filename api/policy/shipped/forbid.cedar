@@ -6,7 +6,8 @@ forbid (
   principal,
   action in [
     Hizo::Action::"inject", Hizo::Action::"lease", Hizo::Action::"connect", Hizo::Action::"watch",
-    Hizo::Action::"consume", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"consumer.list"
+    Hizo::Action::"consume", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"consumer.list",
+    Hizo::Action::"open"
   ],
   resource
 )
