@@ -84,7 +84,8 @@ func describeObject(t Subject) string {
 	// credential. See grant.UpstreamUse.RecordRelease.
 	case t.Action == policy.Connect, t.Action == policy.UpstreamCheck:
 		return "upstream credential " + t.Name
-	case kind != "":
+	// The resource of a binding is its vault, but its name has the form "binding/VAULT/NAME".
+	case kind != "" && !strings.HasPrefix(string(t.Action), "binding."):
 		return kind + " " + t.Name
 	}
 	return strings.Replace(t.Name, "/", " ", 1) // turns "user/alice" into "user alice"

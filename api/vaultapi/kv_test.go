@@ -162,6 +162,10 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	job.want("GET ml/metadata/db", 200)
 	job.want("GET sys/internal/ui/mounts/ml/db", 200)
 	auditor := alice.as(c.User("anna", "Auditor").Token)
+	auditorGets := map[string]int{
+		"LIST ml/metadata": 200, "GET sys/mounts": 200,
+		"PUT ml/config": 204, // only checks that the vault exists, and never changes anything
+	}
 	for _, who := range []caller{
 		job, alice.as(c.User("bob", "Operator").Token), auditor, alice.as(""), alice.as("root"),
 	} {
@@ -172,8 +176,8 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 			"GET sys/mounts",
 			"PUT ml/metadata/db {}",
 		} {
-			if who.token == auditor.token && (line == "LIST ml/metadata" || line == "GET sys/mounts") {
-				who.want(line, 200)
+			if code, ok := auditorGets[line]; ok && who.token == auditor.token {
+				who.want(line, code)
 				continue
 			}
 			who.with("Content-Type", "application/merge-patch+json").want(line, 403, "permission denied")
