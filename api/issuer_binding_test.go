@@ -27,7 +27,7 @@ func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	if _, err := issuers.PutIssuer(ctx, github); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("the issuer is made anew: %v", err)
 	}
-	if _, err := issuers.DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "branch"}); err != nil {
+	if _, err := issuers.DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/branch"}); err != nil {
 		t.Fatal(err)
 	}
 	c.issuer(github.GetIssuer())

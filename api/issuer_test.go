@@ -203,7 +203,7 @@ func TestWorkloadIdentity(t *testing.T) {
 				t.Errorf("%s: %v, %v", workload, out, err)
 			}
 		}
-		if _, err := c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "eval"}); err != nil {
+		if _, err := c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/eval"}); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -286,7 +286,7 @@ func TestWorkloadIdentity(t *testing.T) {
 		if _, err := s.Auth().Renew(ctx, &hizov1.RenewRequest{TtlSeconds: 60}); err != nil {
 			t.Error(err)
 		}
-		if _, err := c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "main"}); err != nil {
+		if _, err := c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/main"}); err != nil {
 			t.Fatal(err)
 		}
 		if got := alive(t, s); got != hizov1.ReasonUnauthenticated {
@@ -522,14 +522,14 @@ func TestIssuersAndBindings(t *testing.T) {
 		}), hizov1.ReasonInvalid},
 		"one's own repository": {b(func(b *hizov1.Binding) { b.Issuer = "github" }), ""},
 		"delete what is not": {
-			errOnly(c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "x"})),
+			errOnly(c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/x"})),
 			hizov1.ReasonNotFound,
 		},
 		"get what is not": {
 			errOnly(c.Engineer.Issuers().GetIssuer(ctx, &hizov1.GetIssuerRequest{Name: "x"})), hizov1.ReasonNotFound,
 		},
 		"test what is not": {
-			errOnly(c.Engineer.Issuers().TestBinding(ctx, &hizov1.TestBindingRequest{Name: "x", Token: "y"})),
+			errOnly(c.Engineer.Issuers().TestBinding(ctx, &hizov1.TestBindingRequest{Name: "ml/x", Token: "y"})),
 			hizov1.ReasonNotFound,
 		},
 		"a workload may not put": {
@@ -547,7 +547,7 @@ func TestIssuersAndBindings(t *testing.T) {
 		string(got.GetKeys()) != string(c.JWKS()) || got.GetMaxAgeSeconds() != 25*3600 {
 		t.Errorf("%v, %v", got, err)
 	}
-	one, err := c.Engineer.Issuers().GetBinding(ctx, &hizov1.GetBindingRequest{Name: "main"})
+	one, err := c.Engineer.Issuers().GetBinding(ctx, &hizov1.GetBindingRequest{Name: "ml/main"})
 	if err != nil || len(one.GetMatch()) != 2 || one.GetMaxTtlSeconds() != 3600 {
 		t.Errorf("%v, %v", one, err)
 	}
