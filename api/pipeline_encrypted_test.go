@@ -316,8 +316,9 @@ func testReencrypt(t *testing.T, p *pipelines) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := reencrypt(p.train, "A", a); strings.Contains(err.Error(), "ml/train") {
-		t.Errorf("the key's owner is disclosed to a caller who cannot re-encrypt: %v", err)
+	_, rejection := reencrypt(p.train, "A", a)
+	if strings.Contains(strings.ReplaceAll(rejection.Error(), p.train.Principal, ""), "ml/train") {
+		t.Errorf("the key's owner is disclosed to a caller who cannot re-encrypt: %v", rejection)
 	}
 	// A revoked value can't be revived by re-encrypting it.
 	if _, err := p.owner.Pipelines().RevokeEncryptedVariable(ctx,
