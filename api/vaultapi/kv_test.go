@@ -156,13 +156,18 @@ func testMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 
 func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "db", "password", "hunter2")
-	job := alice.as(c.Workload("job",
-		`permit(principal == Hizo::Workload::"job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
+	job := alice.as(c.Workload("ml/job",
+		`permit(principal == Hizo::Workload::"ml/job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
 	job.want("GET ml/data/db", 403, `["permission denied",`, "hizo agent", "hizo run")
 	job.want("GET ml/metadata/db", 200)
 	job.want("GET sys/internal/ui/mounts/ml/db", 200)
+	auditor := alice.as(c.User("anna", "Auditor").Token)
+	auditorGets := map[string]int{
+		"LIST ml/metadata": 200, "GET sys/mounts": 200,
+		"PUT ml/config": 204, // only checks that the vault exists, and never changes anything
+	}
 	for _, who := range []caller{
-		job, alice.as(c.User("bob", "Operator", "Auditor").Token), alice.as(""), alice.as("root"),
+		job, alice.as(c.User("bob", "Operator").Token), auditor, alice.as(""), alice.as("root"),
 	} {
 		for _, line := range []string{
 			"GET ml/data/db", "GET ml/data/absent", `PUT ml/data/db {"data":{}}`,
@@ -171,6 +176,10 @@ func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 			"GET sys/mounts",
 			"PUT ml/metadata/db {}",
 		} {
+			if code, ok := auditorGets[line]; ok && who.token == auditor.token {
+				who.want(line, code)
+				continue
+			}
 			who.with("Content-Type", "application/merge-patch+json").want(line, 403, "permission denied")
 		}
 	}
