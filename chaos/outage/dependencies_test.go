@@ -64,7 +64,7 @@ var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 			})
 		})
 		l.net.dns.begin(m)
-		l.net.reset()
+		l.net.Reset()
 		return l
 	},
 	"JWT issuers": func(t *testing.T, f *fault, m mode) *lab {

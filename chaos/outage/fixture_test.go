@@ -15,21 +15,18 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/netip"
-	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/software"
 )
@@ -153,96 +150,19 @@ func (k faultyKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts)
 	return k.Signer.Sign(random, digest, opts)
 }
 
-// network is a transport.Network in memory, with one host. Every host name resolves to that host,
-// unless DNS fails.
+// network is a network in memory on which DNS can fail.
 type network struct {
+	clustertest.MemoryNetwork
 	dns fault
-
-	mu        sync.Mutex
-	ports     uint16
-	listeners map[string]*bufconn.Listener // by port
-	conns     []net.Conn
 }
 
-const hostIP = "127.0.0.1"
-
-func tcpAddr(port string) net.Addr {
-	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(hostIP + ":" + port))
-}
-
-func (n *network) Listen(addr string) (net.Listener, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	_, port, err := net.SplitHostPort(addr)
-	if port == "0" {
-		n.ports++
-		port = fmt.Sprint(n.ports)
-	}
-	if n.listeners == nil {
-		n.listeners = make(map[string]*bufconn.Listener)
-	}
-	n.listeners[port] = bufconn.Listen(16 << 10)
-	return listener{n.listeners[port], tcpAddr(port)}, err
-}
+const hostIP = clustertest.MemoryHost
 
 func (n *network) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	host, port, _ := net.SplitHostPort(addr)
-	if host != hostIP && n.dns.fails(ctx) {
+	if host, _, _ := net.SplitHostPort(addr); host != hostIP && n.dns.fails(ctx) {
 		return nil, &net.DNSError{Name: host, Err: "server misbehaving"}
 	}
-	n.mu.Lock()
-	l := n.listeners[port]
-	n.mu.Unlock()
-	c, err := l.DialContext(ctx)
-	if err != nil {
-		return nil, err
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.conns = append(n.conns, c)
-	return conn{c, tcpAddr(port)}, nil
-}
-
-// reset breaks all connections.
-func (n *network) reset() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, c := range n.conns {
-		_ = c.Close()
-	}
-}
-
-type listener struct {
-	net.Listener
-	addr net.Addr
-}
-
-func (l listener) Addr() net.Addr { return l.addr }
-
-func (l listener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, net.ErrClosed
-	}
-	return conn{c, l.addr}, nil
-}
-
-// conn reports the listener's address for both of its ends.
-type conn struct {
-	net.Conn
-	addr net.Addr
-}
-
-func (c conn) LocalAddr() net.Addr  { return c.addr }
-func (c conn) RemoteAddr() net.Addr { return c.addr }
-
-// Read reports a timeout as TCP does. After bufconn's own error, TLS would fail all later reads.
-func (c conn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if os.IsTimeout(err) {
-		err = os.ErrDeadlineExceeded
-	}
-	return n, err
+	return n.MemoryNetwork.Dial(ctx, addr)
 }
 
 // lab is a cluster with a user, a user's certificate, and a pipeline whose jobs log in by JWT.

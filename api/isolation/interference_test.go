@@ -1,0 +1,189 @@
+package isolation
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/crypto/testenv"
+)
+
+var (
+	firstSeed = flag.Uint64("seed", 1, "first seed of TestNonInterference")
+	seeds     = flag.Int("seeds", testenv.Size(1, 2), "number of seeds of TestNonInterference")
+)
+
+// TestNonInterference sends the same random calls of team b to two clusters. Only the first has team
+// a, which sends random calls with half of the names taken from b. All that b sees must be equal:
+// responses, watch events, injected values and the calls to its servers. With a share, only what
+// names the shared secret can differ.
+func TestNonInterference(t *testing.T) {
+	t.Parallel()
+	for seed := *firstSeed; seed < *firstSeed+uint64(*seeds); seed++ {
+		for i, share := range []string{"no share", "a shares", "b shares"} {
+			t.Run(fmt.Sprint(share, ", seed ", seed), func(t *testing.T) {
+				simulate(t, func(t *testing.T, idp *issuertest.Provider) {
+					full, bare := startPair(t, idp, func(l *lab) *team { return l.b }, nil)
+					e := &experiment{pair: pair{full, bare}, t: t, random: rand.New(rand.NewPCG(seed, uint64(i)))}
+					e.rows = slices.Concat(vaultRows, selfRows, loginRows)
+					e.share(share)
+					e.run(100)
+				})
+			})
+		}
+	}
+}
+
+// experiment is one run of TestNonInterference.
+type experiment struct {
+	pair
+	t      *testing.T
+	random *rand.Rand
+	rows   []row  // what both teams draw from
+	extra  []row  // team a's calls that involve the shared secret
+	shared string // path of the shared secret, if any
+	recent []string
+}
+
+func (e *experiment) share(how string) {
+	if how == "no share" {
+		return
+	}
+	e.shared = "handed-over"
+	for _, l := range e.pair {
+		from, to := l.a, l.b
+		if how == "b shares" {
+			from, to = to, from
+		}
+		from.must(lead, "SecretService/Put", `vault:"$v" path:"handed-over" `+login)
+		from.must(lead, "VaultService/AddShare", `resource:"$v/handed-over" with:"`+to.vault+`"`)
+		if to == l.b || l == e.pair[0] {
+			to.must(lead, "PipelineService/SetVariables",
+				`vault:"$v" name:"p" set{name:"SHARED" reference:"hizo://`+from.vault+`/handed-over#password"}`)
+		}
+	}
+	// $v is b's vault in half of the calls, so these rows serve both directions.
+	e.extra = []row{
+		{method: "SecretService/Put", request: `vault:"$v" path:"handed-over" text{key:"password" value:"other"}
+			text{key:"HTTPS_PROXY" value:"proxy.example"}`},
+		{method: "SecretService/Inject", request: `refs{vault:"$v" path:"handed-over" field:"password"} ` + execution, by: job},
+		{method: "SecretService/Inject", request: `pipeline:true ` + execution, by: runner},
+		{method: "WatchService/RegisterConsumer", request: `id:"x" uses{vault:"$v" path:"handed-over" version:1}`, by: job},
+	}
+}
+
+func (e *experiment) run(steps int) {
+	watches := []call{
+		{who: lead, method: "WatchService/Watch", request: `filters{vault:"team-b" prefix:true}`},
+		{who: runner, method: "WatchService/Watch", request: `pipeline:true`},
+		{who: job, method: "WatchService/Watch", request: `injectable:true`},
+	}
+	var open [][2]func() *response
+	for _, c := range watches {
+		open = append(open, [2]func() *response{e.pair[0].b.open(c), e.pair[1].b.open(c)})
+	}
+	settle()
+	for step := 0; step < steps && !e.t.Failed(); step++ {
+		if step == steps*3/4 {
+			e.exhaustRotations()
+		}
+		for range 3 {
+			e.attack(e.draw(e.rows))
+		}
+		if e.extra != nil {
+			e.attack(e.draw(e.extra))
+		}
+		e.observe(e.draw(e.rows))
+		settle()
+		e.compareValues()
+	}
+	// Have b read everything, and use each of its objects once more.
+	for _, r := range e.rows {
+		if !e.t.Failed() {
+			e.observe(r, cmp.Or(r.by, lead))
+			settle()
+		}
+	}
+	e.compareValues()
+	for i, finish := range open {
+		e.equal(watches[i], finish[0]().without(e.shared), finish[1]().without(e.shared))
+	}
+}
+
+// draw returns a random row, and usually the caller who is entitled to it.
+func (e *experiment) draw(rows []row) (row, role) {
+	r := rows[e.random.IntN(len(rows))]
+	if who := cmp.Or(r.by, lead); !slices.Contains(members, who) || e.random.IntN(5) > 0 {
+		return r, who
+	}
+	return r, members[e.random.IntN(len(members))]
+}
+
+// attack sends a row as team a. Each name is b's with a probability of one half.
+func (e *experiment) attack(r row, who role) {
+	a := e.pair[0].a
+	r.prepare(a)
+	c := call{who: who, method: r.method, request: a.expand(r.request, a.b, uint(e.random.Uint32()))}
+	got := a.send(c)
+	a.remember(r, got, a.own)
+	e.recent = append(e.recent, fmt.Sprintf("a's %s: %s", c, cmp.Or(got.reason, "OK")))
+}
+
+// exhaustRotations lets team a add rotations until it is stopped. Without a quota, that would use up
+// the limit for all teams.
+func (e *experiment) exhaustRotations() {
+	for i := range rotationBytes / 1024 {
+		got := e.pair[0].a.try(lead, "RotationService/Set", fmt.Sprintf(`vault:"$v" path:"%d" %s`, i, rotation))
+		if got.reason == hizov1.ReasonLimit {
+			return
+		}
+	}
+	e.t.Error("team a has not reached a limit for rotations")
+}
+
+// observe sends a row as team b to both clusters.
+func (e *experiment) observe(r row, who role) {
+	var got [2]string
+	for i, l := range e.pair {
+		r.prepare(l.b)
+		response := l.b.try(who, r.method, r.request)
+		l.b.remember(r, response, l.b.own)
+		got[i] = response.without(e.shared)
+	}
+	e.equal(call{who: who, method: r.method, request: r.request}, got[0], got[1])
+}
+
+// compareValues compares what a run of b's pipeline gets, and what b's server has received.
+func (e *experiment) compareValues() {
+	var values, calls [2]string
+	for i, l := range e.pair {
+		got, err := inject.Fetch(l.b.context(call{who: job}), hizov1.NewSecretServiceClient(l.conn),
+			inject.Request{Pipeline: true})
+		if err != nil {
+			e.t.Errorf("interference: b's pipeline fails: %v", err)
+			return
+		}
+		for _, v := range got.Variables {
+			if values[i] += " " + v.Name; v.Name != "SHARED" {
+				values[i] += fmt.Sprintf("=%s@%d", v.Value.Reveal(), v.Version)
+			}
+		}
+		calls[i] = strings.Join(l.servers.take(l.b.own["host"]), "\n")
+	}
+	e.equal("the values of b's pipeline", values[0], values[1])
+	e.equal("the calls to b's server", calls[0], calls[1])
+}
+
+func (e *experiment) equal(what any, with, without string) {
+	if with != without {
+		e.t.Errorf("interference: %s\nwith team a: %s\nwithout it:  %s\nthe last calls:\n%s", what, with, without,
+			strings.Join(e.recent[max(0, len(e.recent)-8):], "\n"))
+	}
+}

@@ -1,0 +1,361 @@
+package isolation
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/server"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/fsm"
+)
+
+// The scopes of the kinds of objects in fsm/object.go.
+var (
+	// These belong to the vault or the principal that their key or their value names.
+	ownedKinds = strings.Fields(`
+		vault key keygen keyrotation delegation vaultgrants share sharedwith secret metadata version data
+		user workload roles holder generation token secretid certificate origin authors link passkeys ssoaccount
+		ssosubject vaultroles rolevault mayrun claimbinding assertion
+		pipeline pipelinemark pipelineuser runner sealrevocation idaudiences upstream
+		rotation rotated recipients exposure
+		leaserole leaseterms lease leasemark leasedue leasequeue leasedead leaseof
+		consumer consumercall consumers using event`)
+	// Only a cluster-wide role or a key holder changes these.
+	clusterKinds = strings.Fields(`
+		cluster level voters clock recovered backup member membership jointoken givenup deal signers operators
+		enrolment access policy policies issuer issuers issuermark idprovider sso
+		sink sinks sinkchange archived retention`)
+	// These hold positions in the log, and what has to be deleted when. Every team's calls change them.
+	sharedKinds = strings.Fields(`checkpoint auditmarks sinkcursor claimbindings rotations events request expiry`)
+)
+
+// declared returns what a pattern's group matches in the files of the source tree.
+func declared(t *testing.T, files, pattern string) (names []string) {
+	for _, file := range must(filepath.Glob(filepath.Join("..", "..", files))) {
+		for _, match := range regexp.MustCompile(pattern).FindAllSubmatch(must(os.ReadFile(file)), -1) {
+			names = append(names, string(match[1]))
+		}
+	}
+	if len(names) < 50 {
+		t.Fatalf("only %d declarations found in %s: adapt the pattern", len(names), files)
+	}
+	return names
+}
+
+// checkScopes reports the names that are not in `scoped`, and those that are only there.
+func checkScopes(t *testing.T, what string, names, scoped []string, where string) {
+	t.Helper()
+	for _, name := range names {
+		if !slices.Contains(scoped, name) {
+			t.Errorf("the %s %s has no scope: add it to %s", what, name, where)
+		}
+	}
+	for _, name := range scoped {
+		if !slices.Contains(names, name) {
+			t.Errorf("there is no %s %s: remove it from %s", what, name, where)
+		}
+	}
+}
+
+func TestEveryStoredKindHasAScope(t *testing.T) {
+	checkScopes(t, "stored kind", declared(t, "fsm/object.go", `"(\w+)":\s+\{\s*object:`),
+		slices.Concat(ownedKinds, clusterKinds, sharedKinds), "scope_test.go")
+}
+
+func TestEveryActionHasAScope(t *testing.T) {
+	var scoped []string
+	for _, action := range policy.Actions() {
+		if slices.Contains(scoped, string(action)) {
+			t.Errorf("the action %s has two scopes", action)
+		}
+		scoped = append(scoped, string(action))
+	}
+	checkScopes(t, "action", declared(t, "api/policy/*.go", `\sAction = "([\w.-]+)"`), scoped, "api/policy/actions.go")
+}
+
+func TestEveryMethodHasAScope(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	s := c.Server(c.Nodes[0].ID).Server.Server
+	paths := server.HooksForTest(s).Streams()
+	for _, route := range reflect.ValueOf(s).Elem().FieldByName("routes").MapKeys() {
+		paths = append(paths, route.String())
+	}
+	protoregistry.GlobalFiles.RangeFilesByPackage("hizo.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				paths = append(paths, "/"+string(service.FullName())+"/"+string(service.Methods().Get(j).Name()))
+			}
+		}
+		return true
+	})
+	var scoped []string
+	for _, r := range slices.Concat(vaultRows, selfRows, loginRows, clusterRows, publicRows, lastClusterRows) {
+		scoped = append(scoped, pathOf(r.method))
+	}
+	slices.Sort(paths)
+	checkScopes(t, "method", slices.Compact(paths), scoped, "table_test.go")
+}
+
+// TestEveryMethod sends each row to two clusters, of which only one has the objects of team b. Team
+// a must get the same responses from both, and must not change anything outside its vault.
+func TestEveryMethod(t *testing.T) {
+	simulate(t, func(t *testing.T, idp *issuertest.Provider) {
+		full, bare := startPair(t, idp, func(l *lab) *team { return l.a }, withSinksAndBackups(t))
+		p := pair{full, bare}
+		for _, r := range slices.Concat(vaultRows, selfRows, loginRows) {
+			p.checkVaultRow(r)
+		}
+		for _, r := range clusterRows {
+			full.checkClusterRow(r)
+		}
+		for _, r := range publicRows {
+			r.prepare(full.a)
+			full.a.perform(r, cmp.Or(r.by, anonymous))
+			settle()
+		}
+		for _, r := range lastClusterRows {
+			full.checkClusterRow(r)
+		}
+	})
+}
+
+// pair holds the results of startPair.
+type pair [2]*lab
+
+func (r row) prepare(teams ...*team) {
+	for _, t := range teams {
+		if r.before != nil {
+			r.before(t)
+		}
+	}
+}
+
+// remember sets the variables that a row keeps.
+func (t *team) remember(r row, got *response, in map[string]string) {
+	for pair := range strings.FieldsSeq(r.keep) {
+		if name, field, _ := strings.Cut(pair, "="); len(got.messages) > 0 {
+			in[name] = got.field(field)
+		}
+	}
+}
+
+// perform sends a row that has no vault scope, as a caller who is entitled.
+func (t *team) perform(r row, who role) {
+	got := t.try(who, r.method, r.request)
+	if got.reason != r.fails {
+		t.t.Errorf("not a valid request: %s: %s", call{who: who, method: r.method, request: r.request}, got)
+	}
+	t.remember(r, got, t.vars)
+}
+
+// compare sends a request of team a to both clusters. The argument `foreign` is that of team.expand.
+func (p pair) compare(c call, foreign uint) (got [2]*response) {
+	request := c.request
+	for i, l := range p {
+		c.request = l.a.expand(request, p[0].b, foreign)
+		got[i] = l.a.send(c)
+	}
+	switch full, bare := got[0].String(), got[1].String(); {
+	case full != bare:
+		p[0].t.Errorf("leak: %s\nwith b's objects: %s\nwithout them:     %s", c, full, bare)
+	case strings.Contains(full, "team-b") && !strings.Contains(c.request+c.pipeline, "team-b") && foreign == 0:
+		p[0].t.Errorf("leak: %s\nthe response names b: %s", c, full)
+	}
+	return got
+}
+
+// compareOverHTTP checks that an RPC's HTTP route fails as the RPC has.
+func (p pair) compareOverHTTP(c call, foreign uint, overGRPC *response) {
+	if c.http = true; overGRPC.err == nil || describe(pathOf(c.method)) == nil {
+		return
+	}
+	want := string(must(json.Marshal(overGRPC.err.Message())))
+	if got := p.compare(c, foreign)[0]; !strings.Contains(got.String(), randomIDs.ReplaceAllString(want, "ID")) {
+		p[0].t.Errorf("%s: got %s, want %s", c, got, want)
+	}
+}
+
+func (p pair) checkVaultRow(r row) {
+	full, entitled := p[0], cmp.Or(r.by, lead)
+	r.prepare(full.a, full.b, p[1].a)
+	settle()
+	before := full.stateOutsideA()
+
+	// Replace each name in turn, and then all of them. Since b sends the same row afterward, its
+	// objects are in the state in which the request is valid for them.
+	n := foreignNames(r.request)
+	all, variants := uint(1)<<n-1, []uint(nil)
+	for i := 0; i < n && n > 1; i++ {
+		variants = append(variants, 1<<i)
+	}
+	callers := members
+	if !slices.Contains(members, entitled) {
+		callers = []role{entitled}
+	}
+	for _, foreign := range append(variants, all) {
+		for _, who := range callers {
+			c := call{who: who, method: r.method, request: r.request}
+			if got := p.compare(c, foreign); who == entitled && foreign == all && full.a.certs[who] == nil {
+				p.compareOverHTTP(c, foreign, got[0])
+			}
+		}
+	}
+	for _, who := range []role{job, runner, anonymous} {
+		if who == entitled || who != anonymous && (entitled == job || entitled == runner) {
+			p.compare(call{who: who, method: r.method, request: r.request, pipeline: "team-b/p"}, all)
+		}
+	}
+	if r.method == "WatchService/LeaveConsumer" { // the calls above have used up its consumer
+		r.prepare(full.a, p[1].a)
+	}
+	if slices.Contains(members, entitled) {
+		full.checkAuditor(r)
+	}
+
+	c := call{who: entitled, method: r.method, request: r.request}
+	for i, got := range p.compare(c, 0) {
+		if p[i].a.remember(r, got, p[i].a.own); got.reason != "" && i == 0 {
+			full.t.Errorf("not a valid request: %s: %s", c, got)
+		}
+	}
+	settle()
+	full.checkUnchanged(r, before)
+	if calls := full.servers.take(full.b.own["host"]); len(calls) > 0 {
+		full.t.Errorf("leak: %s {%s} has reached b's server: %q", r.method, r.request, calls)
+	}
+	for _, text := range full.servers.take(full.a.own["host"]) {
+		if strings.Contains(text, "team-b") {
+			full.t.Errorf("leak: %s {%s} has sent b's value to a's server: %s", r.method, r.request, text)
+		}
+	}
+
+	got := full.b.try(entitled, r.method, r.request)
+	if full.b.remember(r, got, full.b.own); got.reason != "" {
+		full.t.Errorf("not a valid request for b: %s: %s", c, got)
+	}
+	settle()
+	full.servers.take(full.b.own["host"])
+}
+
+func (l *lab) checkClusterRow(r row) {
+	r.prepare(l.a)
+	before := l.stateOutsideA()
+	for _, who := range members {
+		c := call{who: who, method: r.method, request: l.a.expand(r.request, nil, 0)}
+		got := l.a.send(c)
+		if got.reason != hizov1.ReasonPermissionDenied {
+			l.t.Errorf("leak: not denied: %s: %s", c, got)
+		} else if c.http = true; who == lead && !strings.Contains(l.a.send(c).String(), "permission_denied") {
+			l.t.Errorf("leak: not denied: %s", c)
+		}
+	}
+	l.checkUnchanged(r, before)
+	if r.by == auditor {
+		l.a.remember(r, l.checkAuditor(r), l.vars)
+	} else {
+		l.checkAuditor(r)
+		l.a.perform(r, admin)
+	}
+	settle()
+}
+
+// checkAuditor checks the column row.auditor, and that an Auditor gets no value.
+func (l *lab) checkAuditor(r row) *response {
+	t, c := l.a, call{who: auditor, method: r.method, request: r.request}
+	got := t.try(auditor, r.method, r.request)
+	if (got.reason == "") != r.auditor {
+		t.t.Errorf("%s: want success: %t, got %s", c, r.auditor, got)
+	}
+	text := bytes.Join(got.json, nil)
+	for _, m := range got.messages { // JSON hides bytes in base64
+		text = append(text, must(proto.Marshal(m))...)
+	}
+	if bytes.Contains(text, []byte(valuePrefix)) || sealedField.Match(text) {
+		t.t.Errorf("leak: %s: the response has a value: %s", c, got)
+	}
+	return got
+}
+
+var sealedField = regexp.MustCompile(`"(sealed\w*|responseKey)": ?["{]`)
+
+// stateOutsideA returns the stored objects of the cluster and of team b, by key.
+func (l *lab) stateOutsideA() map[string]string {
+	state := map[string]string{}
+	err := l.Nodes[0].Store().Replicated(func(key, value []byte) error {
+		kind, _, _ := bytes.Cut(key, []byte("/"))
+		ofB := bytes.Contains(key, []byte("team-b")) ||
+			bytes.Contains(value, []byte("team-b")) && !bytes.Contains(key, []byte("team-a"))
+		if slices.Contains(clusterKinds, string(kind)) || ofB && slices.Contains(ownedKinds, string(kind)) {
+			state[string(key)] = string(value)
+		}
+		return nil
+	})
+	return must(state, err)
+}
+
+func (l *lab) checkUnchanged(r row, before map[string]string) {
+	after := l.stateOutsideA()
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
+		if before[key] != after[key] {
+			l.t.Errorf("leak: %s {%s} has changed %q", r.method, r.request, key)
+			return
+		}
+	}
+}
+
+type discard struct{}
+
+func (discard) Send(context.Context, sink.Batch) error { return nil }
+func (discard) Close() error                           { return nil }
+
+type nodeBackups struct {
+	*scheduler.Scheduler
+	node *cluster.Node
+}
+
+func (b nodeBackups) Create(ctx context.Context) (fsm.Backup, error) {
+	return b.Scheduler.Create(ctx, b.node)
+}
+
+func withSinksAndBackups(t *testing.T) func(*apitest.Options) {
+	return func(o *apitest.Options) {
+		sinks := sink.New(sink.Config{OpenPrivate: gate.OpenPrivate, Kinds: map[string]sink.Kind{
+			"discard": func(sink.Settings) (sink.Sender, error) { return discard{}, nil },
+		}})
+		backups := must(scheduler.New(scheduler.Config{Destination: must(backup.OpenDir(t.TempDir()))}))
+		tasks, configure := o.LeaderTasks, o.Configure
+		o.LeaderTasks = func(id string) []cluster.LeaderTask {
+			return append(tasks(id), sinks.RunLeaderTask)
+		}
+		o.Configure = func(c *api.Config) {
+			configure(c)
+			c.Sinks, c.Backups = sinks, nodeBackups{backups, c.Node.(*cluster.Node)}
+		}
+	}
+}
