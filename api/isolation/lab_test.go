@@ -147,7 +147,7 @@ func startLab(t *testing.T, idp *issuertest.Provider, change func(*apitest.Optio
 	l.vars = map[string]string{
 		"Password": apitest.Password, "ClientKey": string(apitest.ClientKey()),
 		"ExecutionKey": string(must(hybrid.NewKey()).Public()), "Issuer": idp.URL, "JWKS": string(idp.JWKS()),
-		"Bundle": string(l.spiffe.Bundle()),
+		"Bundle": string(l.spiffe.Bundle()), "Before": "0",
 	}
 	l.a, l.b = l.newTeam("team-a", "10.0.0.1"), l.newTeam("team-b", "10.0.0.2")
 	return l
