@@ -45,9 +45,11 @@ type call struct {
 	http     bool   // send an RPC with the Connect protocol instead of gRPC
 }
 
+var longText = regexp.MustCompile(`:"(\\.|[^"]){120,}"`)
+
 func (c call) String() string {
 	text := fmt.Sprintf("%s sends %s {%s}", c.who, c.method,
-		regexp.MustCompile(`"[^"]{80,}"`).ReplaceAllString(strings.Join(strings.Fields(c.request), " "), `"…"`))
+		longText.ReplaceAllString(strings.Join(strings.Fields(c.request), " "), `:"…"`))
 	if c.pipeline != "" {
 		text += " as " + c.pipeline
 	}

@@ -49,7 +49,7 @@ type experiment struct {
 	rows   []row  // what both teams draw from
 	extra  []row  // team a's calls that involve the shared secret
 	shared string // path of the shared secret, if any
-	recent []string
+	recent []call // the calls of team a
 }
 
 func (e *experiment) share(how string) {
@@ -133,7 +133,7 @@ func (e *experiment) attack(r row, who role) {
 	c := call{who: who, method: r.method, request: a.expand(r.request, a.b, uint(e.random.Uint32()))}
 	got := a.send(c)
 	a.remember(r, got, a.own)
-	e.recent = append(e.recent, fmt.Sprintf("a's %s: %s", c, cmp.Or(got.reason, "OK")))
+	e.recent = append(e.recent, c)
 }
 
 // exhaustRotations lets team a add rotations until it is stopped. Without a quota, that would use up
@@ -183,7 +183,7 @@ func (e *experiment) compareValues() {
 
 func (e *experiment) equal(what any, with, without string) {
 	if with != without {
-		e.t.Errorf("interference: %s\nwith team a: %s\nwithout it:  %s\nthe last calls:\n%s", what, with, without,
-			strings.Join(e.recent[max(0, len(e.recent)-8):], "\n"))
+		e.t.Errorf("interference: %s\nwith team a: %s\nwithout it:  %s\na's last calls: %v", what, with, without,
+			e.recent[max(0, len(e.recent)-8):])
 	}
 }

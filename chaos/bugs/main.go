@@ -50,7 +50,7 @@ func main() {
 	var o options
 	flag.StringVar(&o.root, "root", ".", "root of the source")
 	flag.StringVar(&o.dir, "dir", "build/bugs", "working directory")
-	flag.StringVar(&o.only, "only", "", "only this bug")
+	flag.StringVar(&o.only, "only", "", "only the bugs whose name starts with this text")
 	flag.BoolVar(&o.checkOnly, "check", false, "only check that every edit still fits the source and builds")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
@@ -68,7 +68,7 @@ func main() {
 
 func all(ctx context.Context, o options) (missed int, err error) {
 	for _, b := range table {
-		if o.only != "" && o.only != b.name || ctx.Err() != nil {
+		if !strings.HasPrefix(b.name, o.only) || ctx.Err() != nil {
 			continue
 		}
 		begun := time.Now()
