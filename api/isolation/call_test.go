@@ -164,9 +164,7 @@ func (t *team) send(c call) *response {
 		synctest.Wait()
 		return finish()
 	}
-	ctx, cancel := context.WithTimeout(t.context(c), time.Minute)
-	defer cancel()
-	r := t.exchange(ctx, c)
+	r := t.exchange(t.context(c), c)
 	if c.method == "AuthService/Logout" && r.reason == "" {
 		delete(t.tokens, t.account(c.who))
 	}
@@ -318,9 +316,9 @@ var (
 	positions = regexp.MustCompile(`^(cursor|continuation|revision|nextBefore|(auditS|s)equence|(last|applied)Index|term)$`)
 	// fields that hold random bytes; their lengths are compared
 	ciphertexts = regexp.MustCompile(`^(sealed.*|responseKey|secretId|token)$`)
-	// fields that hold a signature, whose length varies too
-	signatures = regexp.MustCompile(`^(chainPem|file)$`)
-	randomIDs  = regexp.MustCompile(`[0-9a-f]{16,}|hizo_[a-z2-7]{26}|hizo:v1:[\w=+/-]+`)
+	// fields that hold a public key or a signature
+	signatures = regexp.MustCompile(`^(chainPem|file|jwks)$`)
+	randomIDs  = regexp.MustCompile(`[0-9a-f]{16,}|hizo_[a-z2-7]{26}|hizo:v1:[\w=+/-]+|^[\w-]{43}$`)
 )
 
 // String returns the response without log positions and random IDs.
@@ -348,6 +346,9 @@ func (r *response) without(text string) string {
 			}
 			if items == nil {
 				return nil
+			}
+			if key == "credentials" { // ordered by their random hashes
+				slices.SortFunc(items, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 			}
 			return items
 		case string:

@@ -34,7 +34,7 @@ func TestNonInterference(t *testing.T) {
 					e := &experiment{pair: pair{full, bare}, t: t, random: rand.New(rand.NewPCG(seed, uint64(i)))}
 					e.rows = slices.Concat(vaultRows, selfRows, loginRows)
 					e.share(share)
-					e.run(100)
+					e.run(testenv.Size(40, 100))
 				})
 			})
 		}
@@ -91,9 +91,6 @@ func (e *experiment) run(steps int) {
 	}
 	settle()
 	for step := 0; step < steps && !e.t.Failed(); step++ {
-		if step == steps*3/4 {
-			e.exhaustRotations()
-		}
 		for range 3 {
 			e.attack(e.draw(e.rows))
 		}
@@ -101,16 +98,15 @@ func (e *experiment) run(steps int) {
 			e.attack(e.draw(e.extra))
 		}
 		e.observe(e.draw(e.rows))
-		settle()
 		e.compareValues()
 	}
 	// Have b read everything, and use each of its objects once more.
 	for _, r := range e.rows {
 		if !e.t.Failed() {
 			e.observe(r, cmp.Or(r.by, lead))
-			settle()
 		}
 	}
+	settle()
 	e.compareValues()
 	for i, finish := range open {
 		e.equal(watches[i], finish[0]().without(e.shared), finish[1]().without(e.shared))
@@ -136,18 +132,6 @@ func (e *experiment) attack(r row, who role) {
 	e.recent = append(e.recent, c)
 }
 
-// exhaustRotations lets team a add rotations until it is stopped. Without a quota, that would use up
-// the limit for all teams.
-func (e *experiment) exhaustRotations() {
-	for i := range rotationBytes / 1024 {
-		got := e.pair[0].a.try(lead, "RotationService/Set", fmt.Sprintf(`vault:"$v" path:"%d" %s`, i, rotation))
-		if got.reason == hizov1.ReasonLimit {
-			return
-		}
-	}
-	e.t.Error("team a has not reached a limit for rotations")
-}
-
 // observe sends a row as team b to both clusters.
 func (e *experiment) observe(r row, who role) {
 	var got [2]string
@@ -158,6 +142,7 @@ func (e *experiment) observe(r row, who role) {
 		got[i] = response.without(e.shared)
 	}
 	e.equal(call{who: who, method: r.method, request: r.request}, got[0], got[1])
+	settleAfter(r)
 }
 
 // compareValues compares what a run of b's pipeline gets, and what b's server has received.

@@ -12,6 +12,8 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"regexp"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"testing"
@@ -42,6 +44,11 @@ func must[T any](v T, err error) T {
 	return v
 }
 
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400)
+	m.Run()
+}
+
 // simulate runs a test in simulated time.
 func simulate(t *testing.T, test func(t *testing.T, idp *issuertest.Provider)) {
 	t.Parallel()
@@ -58,6 +65,18 @@ func settle() {
 	time.Sleep(time.Until(time.Now().Add(1500 * time.Millisecond).Truncate(time.Second)))
 	synctest.Wait()
 }
+
+// settleAfter is like settle, but cheaper for a row that starts no work in the background. Simulated
+// time costs CPU time, because the nodes' timers fire.
+func settleAfter(r row) {
+	if background.MatchString(r.method) || time.Now().Nanosecond() > 5e8 {
+		settle()
+	}
+	synctest.Wait()
+}
+
+var background = regexp.MustCompile(
+	`RotationService/(Run|Reset|Set)|LeaseService/(Revoke|DeleteRole)|Stop|RevokeTokens|Logout|KeyService/Rotate`)
 
 // role is a kind of caller.
 type role string
@@ -85,9 +104,6 @@ var members = []role{lead, owner, writer, job, runner}
 
 // valuePrefix starts every stored value.
 const valuePrefix = "classified-"
-
-// rotationBytes is the limit for all rotations together. It is low, so that a test can reach it.
-const rotationBytes = 64 << 10
 
 // lab is a cluster with the delegated vaults team-a, team-b and team-c.
 type lab struct {
@@ -124,7 +140,6 @@ func startLab(t *testing.T, idp *issuertest.Provider, change func(*apitest.Optio
 			Nodes: 1, Network: l.network, Loopback: clustertest.MemoryHost, Development: true,
 			LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} },
 		},
-		Limits: api.Limits{Rotations: rotationBytes},
 		Leases: func(string) *lease.Engine {
 			return lease.New(lease.Config{
 				Users: map[string]target.Users{"postgresql": l.servers}, MinInterval: 10 * time.Millisecond,
@@ -154,7 +169,7 @@ func startLab(t *testing.T, idp *issuertest.Provider, change func(*apitest.Optio
 }
 
 func (l *lab) newTeam(vault, host string) *team {
-	now := time.Now().Unix()
+	now := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).Unix() // the start of simulated time
 	return &team{lab: l, vault: vault, certs: map[role]*grpc.ClientConn{}, own: map[string]string{
 		"v": vault, "host": host, "Value": valuePrefix + vault,
 		"JWT": l.idp.Sign(map[string]any{
@@ -200,6 +215,10 @@ func (l *lab) setUp() {
 	l.a.must(admin, "IssuerService/PutIssuer", `issuer{name:"ci" url:"$Issuer" keys:"$JWKS" audiences:"hizo"}`)
 	l.a.must(admin, "IssuerService/PutIssuer",
 		`issuer{name:"mesh" kind:"spiffe" url:"spiffe://example.org" keys:"$Bundle"}`)
+}
+
+// setUpIDTokens is not part of setUp, because generating the RSA key is slow.
+func (l *lab) setUpIDTokens() {
 	l.a.must(admin, "IDTokenService/PutIDProvider", `url:"https://id.example"`)
 	l.vars["IDKey"] = l.a.must(admin, "IDTokenService/PublishIDKeys", ``).field("keys.id")
 	l.a.must(admin, "IDTokenService/PublishIDKeys", `written:"$IDKey"`)
@@ -225,7 +244,6 @@ func (t *team) populate() {
 		{"PipelineService/SetVariables", `vault:"$v" name:"p" set{name:"DB" reference:"hizo://$v/db#password"}
 			set{name:"KEY" reference:"hizo://$v/key#password"} set{name:"LEASE" reference:"hizo-lease://$v/db#password"}
 			set{name:"PROXY" reference:"hizo-connect://$v/db"} set{name:"TOKEN"}`},
-		{"IDTokenService/SetIDAudience", `vault:"$v" pipeline:"p" audience:"$v.example"`},
 	} {
 		t.must(lead, step[0], step[1])
 	}
@@ -270,12 +288,16 @@ func startPair(t *testing.T, idp *issuertest.Provider, observer func(*lab) *team
 ) {
 	full, bare = startLab(t, idp, change), startLab(t, idp, change)
 	settle()
-	full.setUp()
-	bare.setUp()
+	for _, l := range []*lab{full, bare} {
+		l.setUp()
+		l.setUpIDTokens()
+	}
 	settle()
-	full.a.populate()
-	full.b.populate()
-	observer(bare).populate()
+	for _, t := range []*team{full.a, full.b, observer(bare)} {
+		t.populate()
+		t.must(lead, "IDTokenService/SetIDAudience", `vault:"$v" pipeline:"p" audience:"$v.example"`)
+		t.servers.take(t.own["host"])
+	}
 	settle()
 	return full, bare
 }

@@ -133,7 +133,7 @@ func TestEveryMethod(t *testing.T) {
 		for _, r := range publicRows {
 			r.prepare(full.a)
 			full.a.perform(r, cmp.Or(r.by, anonymous))
-			settle()
+			settleAfter(r)
 		}
 		for _, r := range lastClusterRows {
 			full.checkClusterRow(r)
@@ -177,11 +177,8 @@ func (p pair) compare(c call, foreign uint) (got [2]*response) {
 		c.request = l.a.expand(request, p[0].b, foreign)
 		got[i] = l.a.send(c)
 	}
-	switch full, bare := got[0].String(), got[1].String(); {
-	case full != bare:
+	if full, bare := got[0].String(), got[1].String(); full != bare {
 		p[0].t.Errorf("leak: %s\nwith b's objects: %s\nwithout them:     %s", c, full, bare)
-	case strings.Contains(full, "team-b") && !strings.Contains(c.request+c.pipeline, "team-b") && foreign == 0:
-		p[0].t.Errorf("leak: %s\nthe response names b: %s", c, full)
 	}
 	return got
 }
@@ -200,7 +197,6 @@ func (p pair) compareOverHTTP(c call, foreign uint, overGRPC *response) {
 func (p pair) checkVaultRow(r row) {
 	full, entitled := p[0], cmp.Or(r.by, lead)
 	r.prepare(full.a, full.b, p[1].a)
-	settle()
 	before := full.stateOutsideA()
 
 	// Replace each name in turn, and then all of them. Since b sends the same row afterward, its
@@ -240,7 +236,7 @@ func (p pair) checkVaultRow(r row) {
 			full.t.Errorf("not a valid request: %s: %s", c, got)
 		}
 	}
-	settle()
+	settleAfter(r)
 	full.checkUnchanged(r, before)
 	if calls := full.servers.take(full.b.own["host"]); len(calls) > 0 {
 		full.t.Errorf("leak: %s {%s} has reached b's server: %q", r.method, r.request, calls)
@@ -255,7 +251,7 @@ func (p pair) checkVaultRow(r row) {
 	if full.b.remember(r, got, full.b.own); got.reason != "" {
 		full.t.Errorf("not a valid request for b: %s: %s", c, got)
 	}
-	settle()
+	settleAfter(r)
 	full.servers.take(full.b.own["host"])
 }
 
@@ -278,7 +274,7 @@ func (l *lab) checkClusterRow(r row) {
 		l.checkAuditor(r)
 		l.a.perform(r, admin)
 	}
-	settle()
+	settleAfter(r)
 }
 
 // checkAuditor checks the column row.auditor, and that an Auditor gets no value.

@@ -25,7 +25,7 @@ type row struct {
 	keep    string // VARIABLE=FIELD pairs: sets variables to fields of the response
 	before  func(*team)
 	// fails is the reason with which the request fails after its authorization. It is only for requests
-	// that need more nodes, a TPM or a key holder.
+	// that need more nodes, a TPM, a key holder or a wrong clock.
 	fails string
 }
 
@@ -81,8 +81,8 @@ var vaultRows = []row{
 	{method: "WatchService/Watch", request: `filters{vault:"$v" prefix:true} cursor:"$Cursor"`},
 	{method: "WatchService/Watch", request: `pipeline:true`, by: runner},
 	{method: "WatchService/Watch", request: `injectable:true`, by: job},
-	{method: "/watch/events", request: `secret=$v/db&prefix=$v/`},
-	{method: "/watch/poll", request: `secret=$v/db&prefix=$v/`},
+	{method: "/watch/events", request: `secret=$v/db&secret=$v/key`},
+	{method: "/watch/poll", request: `prefix=$v/`},
 
 	{method: "RotationService/Set", request: `vault:"$v" path:"tmp" ` + rotation},
 	{method: "RotationService/DryRun", request: `vault:"$v" path:"key"`},
@@ -189,7 +189,8 @@ var vaultRows = []row{
 	{method: "PolicyService/GetPermissions", request: `resources:["$v", "$v/db"]`, auditor: true},
 	{method: "AuditService/Who", request: `resource:"$v/db" limit:1`, auditor: true,
 		keep: "releases=continuation Before=next_before"},
-	{method: "AuditService/Who", request: `resource:"$v/db" limit:1 before:$Before continuation:"$releases"`},
+	{method: "AuditService/Who", request: `resource:"$v/db" limit:1 before:$Before continuation:"$releases"`,
+		auditor: true},
 	{method: "AuditService/Who", request: `resource:"$v/db" principal:"workload/$v/job"`, auditor: true},
 	{method: "AuditService/Who", request: `resource:"$v/p"`, auditor: true},
 	{method: "AuditService/What", request: `principal:"workload/$v/job"`, auditor: true},
@@ -203,12 +204,13 @@ var vaultRows = []row{
 	{method: "IdentityService/DisableWorkload", request: `name:"$v/tmp" enable:true`},
 }
 
-// selfRows act only on the caller.
+// selfRows act only on the caller, or read what all teams have in common.
 var selfRows = []row{
 	{method: "AuthService/WhoAmI", auditor: true},
 	{method: "AuthService/Renew", auditor: true},
 	{method: "ClusterService/Status", auditor: true},
 	{method: "PasskeyService/GetPasskeys", auditor: true},
+	{method: "IDTokenService/GetIDProvider", auditor: true},
 	{method: "LeaseService/Revoke", request: `own_login:true`, by: job, auditor: true},
 	{method: "WatchService/LeaveConsumer", request: `id:"last"`, by: job, before: func(t *team) {
 		t.try(job, "WatchService/RegisterConsumer", `id:"last" uses{vault:"$v" path:"db" version:1}`)
@@ -264,7 +266,6 @@ var clusterRows = []row{
 	{method: "IssuerService/PutIssuer", request: `issuer{name:"tmp" url:"https://ci.example" keys:"$JWKS"}`},
 	{method: "IssuerService/DeleteIssuer", request: `name:"tmp"`},
 	{method: "IDTokenService/PutIDProvider", request: `url:"https://id.example"`},
-	{method: "IDTokenService/GetIDProvider", auditor: true},
 	{method: "IDTokenService/RotateIDKey"},
 	{method: "IDTokenService/PublishIDKeys"},
 	{method: "IDTokenService/DeleteIDProvider"},
@@ -317,7 +318,7 @@ var clusterRows = []row{
 	{method: "ClusterService/TransferLeader", request: `node:"n1"`},
 	{method: "ClusterService/GetMembership", auditor: true},
 	{method: "ClusterService/SetMembership", request: `stabilize_ms:1000`},
-	{method: "ClusterService/CorrectTime", request: `reason:"test"`},
+	{method: "ClusterService/CorrectTime", request: `reason:"test"`, fails: hizov1.ReasonConflict},
 }
 
 const otherFingerprint = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
@@ -326,7 +327,7 @@ const otherFingerprint = "0123456789abcdef0123456789abcdef0123456789abcdef012345
 var publicRows = []row{
 	{method: "/openapi.json"},
 	{method: "/grpc.health.v1.Health/Check"},
-	{method: "/grpc.health.v1.Health/List"},
+	{method: "/grpc.health.v1.Health/List", fails: "Unimplemented"},
 	{method: "/grpc.health.v1.Health/Watch"},
 	{method: "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", request: `list_services:""`},
 	{method: "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", request: `list_services:""`},
