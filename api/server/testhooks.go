@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // TestHooks exposes admission control to the tests of package api, which run the server with all
@@ -74,6 +75,7 @@ func (h TestHooks) UnauthenticatedSlots() int {
 func (h TestHooks) InvokeAsPage(
 	ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption,
 ) error {
-	ctx = context.WithValue(gate.WithWebOrigin(ctx, origin), admissionKey{}, &admission{authenticated: true})
+	call := &admission{authenticated: true, client: limit.Principal("test")}
+	ctx = context.WithValue(gate.WithWebOrigin(ctx, origin), admissionKey{}, call)
 	return localConn(h).Invoke(ctx, method, args, reply, opts...)
 }
