@@ -492,7 +492,7 @@ func (b *LeaseRolePut) apply(t *tx) outcome {
 	}
 	t.put(name, &role)
 	t.put(objLeaseTerms(role.Revision), &leaseTerms{Role: role, Changed: t.index})
-	t.touchMark(ObjSecretUses(role.AdminVault))
+	t.touchMark(ObjSecretUses(role.Vault))
 	return done()
 }
 
