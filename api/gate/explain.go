@@ -66,6 +66,7 @@ func reasons(e policy.Explanation, t *Subject) []string {
 	shipped := func(id string) bool { return strings.HasPrefix(id, policy.ShippedPrefix) }
 	byShipped := slices.ContainsFunc(e.Policies, shipped)
 	switch first := e.Missing[0]; {
+	case slices.Contains(e.Policies, policy.VaultBoundary): // no other change would help
 	case !t.Granted && t.Hint != "" && (byShipped || len(e.Policies) == 0):
 		decided, _, _ := strings.Cut(first, ": ")
 		e.Missing[0] = t.Hint + " (" + decided + ")"

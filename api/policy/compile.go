@@ -38,6 +38,9 @@ const (
 // with the names of custom policies, which can't contain a slash.
 const ShippedPrefix = "shipped/"
 
+// VaultBoundary is the ID of the shipped policy that forbids a Request.Foreign.
+const VaultBoundary = ShippedPrefix + "only-shares-cross-vaults"
+
 var (
 	// ErrTooMany means that the number of policies would exceed MaxPolicies.
 	ErrTooMany = fmt.Errorf("a cluster holds at most %d policies: delete one first", MaxPolicies)
