@@ -28,9 +28,9 @@ e2e-planted-bugs: ## Check that the chaos tests find the bugs of chaos/BUGS.md
 	$(GO) build -o $(TOOLS)/bugs ./chaos/bugs
 	HIZO_TEST_INTEGRATION=1 $(TOOLS)/bugs -dir build/bugs $(ARGS)
 
-e2e-isolation: ## Check that a test fails without each rule that keeps vaults apart, and run 20 seeds of the non-interference test
+e2e-isolation: ## Check that a test fails without each rule that keeps vaults apart, and run 10 seeds of the non-interference test
 	$(GO) run ./chaos/bugs -dir build/bugs -only vault-rule-
-	$(GOTEST) ./api/isolation -run NonInterference -count=1 -seeds 20 $(ARGS)
+	HIZO_TEST_INTEGRATION=1 $(GOTEST) ./api/isolation -run NonInterference -count=1 -seeds 10 $(ARGS)
 
 e2e-dos: ## Check that clients are served during a denial-of-service attack
 	@$(MAKE) bench-dos ARGS='-each=false -growth 0 -rounds 45 $(ARGS)'

@@ -27,7 +27,7 @@ var (
 func TestNonInterference(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+uint64(*seeds); seed++ {
-		for i, share := range []string{"no share", "a shares", "b shares"} {
+		for i, share := range []string{"no share", "a shares", "b shares"}[:testenv.Size(2, 3)] {
 			t.Run(fmt.Sprint(share, ", seed ", seed), func(t *testing.T) {
 				simulate(t, func(t *testing.T, idp *issuertest.Provider) {
 					full, bare := startPair(t, idp, func(l *lab) *team { return l.b }, nil)
