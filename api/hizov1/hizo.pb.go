@@ -5033,7 +5033,8 @@ type ExplainRequest struct {
 	// backup.list, id-token.publish, sink.try, sink.put, sink.delete, retention.set, sink.confirm,
 	// sink.cancel, sink.list, sink.resend, pipeline.create, pipeline.list, pipeline.show,
 	// pipeline.grant, pipeline.set, pipeline.delete, pipeline.key, pipeline.rotate-key,
-	// pipeline.revoke-encrypted, pipeline.reencrypt, audit.releases.
+	// pipeline.revoke-encrypted, pipeline.reencrypt, audit.releases, vault.delegate, share.add,
+	// share.remove, share.list.
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// a vault ("ml"), secret ("ml/db"), field ("ml/db#password") or hizo:// reference; empty for the
 	// cluster itself
