@@ -104,6 +104,9 @@ var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
 	"fsm.MaxAllowed, and a few warnings": "Vault.allow DelegateResponse.warnings",
+	"one for each limit of a vault":      "Vault.usage",
+	"fsm.MaxPipelines, names only":       "RoleResponse.pipelines",
+	"a few for each policy":              "Policy.warnings",
 	"the groups of one login":            "WhoAmIResponse.groups",
 	"fsm.MaxVaultRoles in each vault":    "WhoAmIResponse.vault_roles Identity.vault_roles",
 

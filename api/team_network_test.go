@@ -434,6 +434,16 @@ func TestPath16_RemovingAShareRevokesItsLeases(t *testing.T) {
 	}
 	n.wantLeases(n.lena, &hizov1.ListLeasesRequest{}, one, two, three, brokered)
 	n.wantLeases(n.bert, &hizov1.ListLeasesRequest{}, one, two, three, brokered, own)
+	for who, want := range map[*apitest.Session]string{n.lena: "a/job", job: "a/job", n.bert: ""} {
+		if got := must(who.Leases().Get(n.ctx, &hizov1.GetLeaseRequest{Id: one.Id})); got.Pipeline != want {
+			t.Errorf("%s sees the pipeline %q, want %q", who.Principal, got.Pipeline, want)
+		}
+	}
+	for _, req := range []*hizov1.FailedLeasesRequest{{All: true}, {Ids: []string{own.Id}}} {
+		if _, err := n.lena.Leases().RetryFailed(n.ctx, req); err == nil || strings.Contains(err.Error(), own.Id) {
+			t.Errorf("the denial must name no lease: %v", err)
+		}
+	}
 	n.Grant("SecurityEngineer", "bert", "a")
 	n.wantLeases(n.bert, &hizov1.ListLeasesRequest{}, one, two, three, brokered, own)
 	n.fails(errorOf(n.lena.Leases().Revoke(n.ctx, &hizov1.RevokeLeasesRequest{Role: "b/one"})),

@@ -147,7 +147,7 @@ func TestAuditQueriesOfATeam(t *testing.T) {
 	c.Share("hizo://b/db", own)
 	c.run(c.job(own+"/eval", "hizo://b/db#password"))
 	has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
-		"inject")
+		"inject", "!detail")
 	used := what("workload/" + own + "/eval")
 	c.Put("b", "db", "password", "y")
 	has(what("workload/"+own+"/eval"), used, "b/db", "shared by the vault b")

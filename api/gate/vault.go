@@ -225,8 +225,10 @@ func (res *Result) Vaults(action policy.Action, vault string) (Vaults, error) {
 	return a.Vaults(action)
 }
 
-// Vaults returns the vaults in which the caller's roles allow an action.
+// Vaults returns the vaults in which the caller's roles allow an action. The attempt does not depend
+// on them, because any team can grant the caller a role and then keep changing its roles.
 func (a *Attempt) Vaults(action policy.Action) (vaults Vaults, _ error) {
+	a = a.Query()
 	if all, err := a.Allows(OnSystem(action)); err != nil {
 		return nil, err
 	} else if all {

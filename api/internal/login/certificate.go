@@ -51,7 +51,9 @@ func WithCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (
 		if l.Account, err = name.ParsePrincipal(c.Principal); err != nil {
 			return false, err
 		}
-		if c.Expires <= a.Now {
+		// Once a record has expired, another team can register the same key from its old request. The
+		// key's owner must not be logged in as that team's workload.
+		if c.Expires <= a.Now || chain[0].Subject.CommonName != c.Principal {
 			return false, nil
 		}
 		if err := a.VerifyMAC(c, c.MAC, object); err != nil {

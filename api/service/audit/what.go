@@ -91,6 +91,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			}
 		}
 		seen[key] = true
+		q.hideForeignRun(r)
 		v := &hizov1.ReceivedValue{Key: key, Last: r}
 		switch {
 		case isLease(r):

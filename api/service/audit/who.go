@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -64,6 +65,7 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 			if r.How == auditquery.HowBackup && !q.clusterWide() {
 				r.Detail = "" // it describes the backup of the whole cluster
 			}
+			q.hideForeignRun(r)
 			whole := s.recordToProto(q.Result, rec)
 			r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason
 			return r, nil
@@ -83,6 +85,15 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		return nil, err
 	}
 	return out, nil
+}
+
+// hideForeignRun removes the details of a release to a job of a vault that the caller cannot query.
+// A team that shares a value learns who received it, but not the other team's pipelines or groups.
+func (q *auditRequest) hideForeignRun(r *hizov1.Release) {
+	recipient, _ := name.ParsePrincipal(r.Principal)
+	if vault := cmp.Or(recipient.Vault(), name.VaultOf(r.AsPipeline)); vault != "" && !q.vaults.Has(vault) {
+		r.AsPipeline, r.Detail = "", ""
+	}
 }
 
 // storedSince returns the earliest time at which a backup could contain a value of the given

@@ -212,7 +212,7 @@ func checkStoredTenant(url string, b fsm.ClaimBinding) error {
 // issuer may have bindings, left over from a deleted issuer of the same name.
 func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	a.DependOn(fsm.ObjIssuer(next.Name))
-	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL {
+	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL || multiTenantIssuers[strings.TrimSuffix(next.URL, "/")] == nil {
 		return nil
 	}
 	a.DependOn(fsm.ObjClaimBindings)

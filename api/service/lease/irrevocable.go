@@ -63,6 +63,10 @@ func (s *Service) changeIrrevocable(
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
 		Prepare: func(a *gate.Attempt) error {
+			// A denial names its subject, so it must not be a lease that the caller cannot list.
+			if ids, a.Subjects = nil, []gate.Subject{gate.OnSystem(action)}; !s.gate.Allows(a, a.Subjects[0]) {
+				return nil
+			}
 			var leases []fsm.Lease
 			if req.GetAll() {
 				var next string
@@ -76,15 +80,14 @@ func (s *Service) changeIrrevocable(
 				}
 				leases = append(leases, l)
 			}
-			ids, a.Subjects = nil, nil
+			if len(leases) > 0 {
+				a.Subjects = nil
+			}
 			for _, l := range leases {
 				ids = append(ids, l.ID)
 				t := gate.OnSystem(action)
 				t.Name, t.Detail = "lease "+fsm.LeaseText(l.ID), "user "+l.Username+" at "+l.Server
 				a.Subjects = append(a.Subjects, t)
-			}
-			if len(ids) == 0 {
-				a.Subjects = []gate.Subject{gate.OnSystem(action)}
 			}
 			return nil
 		},

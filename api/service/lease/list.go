@@ -136,9 +136,25 @@ func (s *Service) list(
 			if err != nil {
 				return nil, err
 			}
-			items, next := request.FillPage(s.limits.NewPage(n), leases, leaseToProto)
+			describe, err := describeFor(res)
+			if err != nil {
+				return nil, err
+			}
+			items, next := request.FillPage(s.limits.NewPage(n), leases, describe)
 			return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
 		})
+}
+
+// describeFor returns a function that describes a lease to the caller. A team that shares a lease
+// role learns who holds a lease, but not the pipeline or the login of another team's holder.
+func describeFor(res *gate.Result) (func(fsm.Lease) *hizov1.Lease, error) {
+	vaults, err := res.Vaults(policy.LeaseList, "")
+	return func(l fsm.Lease) *hizov1.Lease {
+		if l.Principal != res.Caller.Name && !vaults.Has(l.HolderVault()) {
+			l.Pipeline, l.Login, l.Claims = "", "", nil
+		}
+		return leaseToProto(l)
+	}, err
 }
 
 // findLease returns a lease, and whether it exists and the caller can see it. A lease is visible to
@@ -208,6 +224,10 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1
 		if !ok || !visible {
 			return nil, noSuchLease(req.GetId())
 		}
-		return leaseToProto(l), nil
+		describe, err := describeFor(res)
+		if err != nil {
+			return nil, err
+		}
+		return describe(l), nil
 	})
 }

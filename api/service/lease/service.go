@@ -137,7 +137,7 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 			m.wipe()
 			var err error
 			if leave == nil { // only authorized calls take a turn, so that others cannot block the role
-				if leave, err = s.issuing.enter(ctx, t.Name); err != nil {
+				if leave, err = s.issuing.enter(ctx, t.Name+" "+cmp.Or(a.Caller.Principal.Vault(), a.Caller.Name)); err != nil {
 					return nil, err
 				}
 			}
