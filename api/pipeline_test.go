@@ -15,7 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // pipelines is a cluster with the vault ml, the secret ml/db (password, user) and the pipeline
@@ -34,6 +36,8 @@ func startPipelines(t *testing.T) *pipelines {
 	p := &pipelines{t: t}
 	c := apitest.Start(t, apitest.Options{
 		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} },
+		// The tests expect one record for each denial. Above the rate limit, denials are only counted.
+		Limits: api.Limits{Rates: ratelimit.Config{Denials: limit.Rate{Every: 1, Burst: 1 << 20}}},
 	})
 	p.Cluster = c
 	c.Vault("ml")
