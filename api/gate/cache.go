@@ -70,7 +70,7 @@ func (c *cache[K, V]) clear() {
 
 // size returns an upper estimate of the memory that c uses as a cache entry, in bytes.
 func (c *Caller) size() int {
-	n := 1024 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Groups...) +
+	n := 1280 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Groups...) +
 		textsSize(c.Name, c.Method,
 			c.Issuer, c.Binding)
 	for name, value := range c.Claims {
