@@ -108,7 +108,7 @@ var shortLists = map[string]string{
 	"fsm.MaxPipelines, names only":       "RoleResponse.pipelines",
 	"a few for each policy":              "Policy.warnings",
 	"the groups of one login":            "WhoAmIResponse.groups",
-	"fsm.MaxVaultRoles in each vault":    "WhoAmIResponse.vault_roles Identity.vault_roles",
+	"fsm.MaxVaultRoles in each vault":    "WhoAmIResponse.vault_roles Identity.vault_roles RoleResponse.writer_paths",
 
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
 		GetOverviewResponse.hidden StatusResponse.problems

@@ -149,6 +149,14 @@ func TestAuditQueriesOfATeam(t *testing.T) {
 	has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
 		"inject", "!detail")
 	used := what("workload/" + own + "/eval")
+	// A team sees what its pipelines gave to a user, but not what the user got elsewhere.
+	for _, pipeline := range []string{"b/job", own + "/eval"} {
+		vault, rest, _ := strings.Cut(pipeline, "/")
+		must(c.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: vault, Name: rest, Users: []string{"bert"}}))
+		has(what("user/bert"), "!b/db")
+		must(inject.Fetch(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, pipeline), bert.Secrets(), inject.Request{Pipeline: true}))
+	}
+	has(what("user/bert"), "b/db", "shared by the vault b")
 	c.Put("b", "db", "password", "y")
 	has(what("workload/"+own+"/eval"), used, "b/db", "shared by the vault b")
 }

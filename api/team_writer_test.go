@@ -334,6 +334,14 @@ func TestWriterWithPaths(t *testing.T) {
 		wantWriterDenied(t, "put "+path, c.changes(wanda, path, "k")["Put"](), "")
 	}
 	must(0, c.changes(wanda, "keys/b/d", "k")["Put"]())
+	wantWriterDenied(t, "put elsewhere", c.changes(wanda, "other", "k")["Put"](), "covers only keys, keys/b, x/y")
+
+	if left := must(lena.Identities().RevokeRole(c.ctx, role)); fmt.Sprint(left.Roles, left.WriterPaths) != "[] [keys keys/b]" {
+		t.Errorf("after revoking one path: %v", left)
+	}
+	role.Path = ""
+	must(lena.Identities().RevokeRole(c.ctx, role))
+	wantWriterDenied(t, "put without the role", c.changes(wanda, "keys/b/d", "k")["Put"](), "")
 }
 
 // A pipeline keeps its reference when the share is removed. The agent's calls must not use that

@@ -28,7 +28,7 @@ type roleSet struct {
 func (o *roleSet) changed() uint64 { return o.Changed }
 
 // RoleRevoke removes a role from a principal. It fails with CodeLastSecurityEngineer for the last
-// enabled SecurityEngineer.
+// enabled SecurityEngineer. Without a Path, it also removes the role's bindings that have one.
 type RoleRevoke struct{ Role, Principal, Vault, Path string }
 
 // MaxVaultRoles is the maximum number of role bindings of one principal in one vault.
@@ -175,8 +175,10 @@ func (r *RoleRevoke) apply(t *tx) outcome {
 	if have == nil || b.Vault != "" && !isSegment(b.Vault) {
 		return reject(CodeNotFound)
 	}
-	at, found := slices.BinarySearchFunc(have.Bindings, b, byRole)
-	if !found {
+	left := slices.DeleteFunc(slices.Clone(have.Bindings), func(held RoleBinding) bool {
+		return held.Role == b.Role && (b.Path == "" || held.Path == b.Path)
+	})
+	if len(left) == len(have.Bindings) {
 		return reject(CodeNotFound)
 	}
 	if b.Vault != "" {
@@ -184,14 +186,14 @@ func (r *RoleRevoke) apply(t *tx) outcome {
 	} else if b.Role == RoleSecurityEngineer && t.isLastSecurityEngineer(b.Principal) {
 		return reject(CodeLastSecurityEngineer)
 	}
-	if b.Vault == "" || len(have.Bindings) == 1 {
+	if b.Vault == "" || len(left) == 0 {
 		t.del(b.indexKey())
 	}
-	if len(have.Bindings) == 1 {
+	if len(left) == 0 {
 		t.del(b.setKey())
 		return done()
 	}
-	t.put(b.setKey(), &roleSet{Bindings: slices.Delete(slices.Clone(have.Bindings), at, at+1), Changed: t.index})
+	t.put(b.setKey(), &roleSet{Bindings: left, Changed: t.index})
 	return done()
 }
 

@@ -267,9 +267,19 @@ func (a *Attempt) scopeHint(t *Subject) string {
 	if t.Action.HasVaultScope() && slices.ContainsFunc(a.Store.AllVaultRoles(a.Caller.Name), withheld) {
 		return "; a login by device code lacks your SecurityEngineer role: use the web UI, a password or a certificate"
 	}
+	if t.Resource.Kind() == "secret" {
+		paths, _ := a.Query().RolePaths(t.Resource.Vault())
+		if len(paths) > 0 && !slices.ContainsFunc(paths, t.Resource.IsUnder) {
+			return "; your Writer role covers only " + strings.Join(paths[:min(len(paths), 5)], ", ")
+		}
+	}
 	own := a.vaultsWithRoles(a.Caller)
 	if len(own) == 0 || t.Action.HasVaultScope() && (t.Resource.IsAnyVault() || slices.Contains(own, t.Resource.Vault())) {
 		return ""
 	}
-	return "; your roles in " + strings.Join(own[:min(len(own), 5)], ", ") + " do not count here"
+	roles := "your roles in " + strings.Join(own[:min(len(own), 5)], ", ")
+	if !t.Action.HasVaultScope() {
+		return "; the role must be cluster-wide: " + roles + " do not count here"
+	}
+	return "; " + roles + " do not count here"
 }

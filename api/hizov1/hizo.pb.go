@@ -4240,6 +4240,7 @@ type RoleResponse struct {
 	// After granting Writer, the pipelines that use secrets which the Writer can change, as VAULT/NAME.
 	// VAULT/* stands for another team that has a share.
 	Pipelines     []string `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`
+	WriterPaths   []string `protobuf:"bytes,3,rep,name=writer_paths,json=writerPaths,proto3" json:"writer_paths,omitempty"` // paths in the vault to which a Writer role is limited; not in `roles`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4284,6 +4285,13 @@ func (x *RoleResponse) GetRoles() []string {
 func (x *RoleResponse) GetPipelines() []string {
 	if x != nil {
 		return x.Pipelines
+	}
+	return nil
+}
+
+func (x *RoleResponse) GetWriterPaths() []string {
+	if x != nil {
+		return x.WriterPaths
 	}
 	return nil
 }
@@ -9947,10 +9955,11 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
 	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\x12\x14\n" +
 	"\x05vault\x18\x05 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04path\x18\x06 \x01(\tR\x04path\"B\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\"e\n" +
 	"\fRoleResponse\x12\x14\n" +
 	"\x05roles\x18\x01 \x03(\tR\x05roles\x12\x1c\n" +
-	"\tpipelines\x18\x02 \x03(\tR\tpipelines\"M\n" +
+	"\tpipelines\x18\x02 \x03(\tR\tpipelines\x12!\n" +
+	"\fwriter_paths\x18\x03 \x03(\tR\vwriterPaths\"M\n" +
 	"\x10ListRolesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01\x12\x14\n" +
 	"\x05vault\x18\x02 \x01(\tR\x05vaultB\b\n" +

@@ -1260,7 +1260,7 @@ type ListPipelinesResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities    uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"`
+	Identities    uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"` // number of workloads that run it
 	Variables     uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields

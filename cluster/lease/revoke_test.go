@@ -155,7 +155,7 @@ func TestAdminIsMissing(t *testing.T) {
 	w.Await("a failed try", func() bool {
 		w.advanceClock(10 * time.Second)
 		l, ok := w.Leader().Store().Lease(l.ID)
-		return ok && l.Tries > 0 && strings.Contains(l.LastError, "ml/elsewhere")
+		return ok && l.Tries > 0 && strings.Contains(l.LastError, "hizo lease role show ml/lost")
 	})
 	w.put("elsewhere")
 	w.Await("the user to go", func() bool {

@@ -25,7 +25,9 @@ func TestQuotaOfWorkers(t *testing.T) {
 				<-release
 				return nil, false
 			}
-			w.must(w.do(&fsm.Delegation{Vault: "ml", Quota: quota}))
+			d := fsm.Delegation{Vault: "ml", Quota: quota}
+			d.MAC, _ = w.keys.MAC(1, d.MACDomain(), d.MACBody())
+			w.must(w.do(&d))
 			for i := range many {
 				w.set(fmt.Sprint(i), "account", func(r *fsm.Rotation) { r.NextRun = time.Now().UnixMilli() })
 			}

@@ -28,7 +28,7 @@ const longestLogin = 24 * time.Hour
 // What lists the secret values that a principal received. Each value appears at most once per page.
 //
 // A vault's SecurityEngineer sees everything that the vault's workloads received. For a user or a
-// node, they see only the values of their own vaults.
+// node, they see only the values of their own vaults, and those that their pipelines were given.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -63,8 +63,11 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin,
 			auditquery.HowRotation),
 	}
-	if who.Vault() == "" {
-		query.Resources = q.ownValues()
+	if who.Vault() == "" && !q.clusterWide() {
+		query.Where = func(rec fsm.AuditRecord) bool {
+			return auditquery.IsRelease(rec) && (q.vaults.Has(name.VaultOf(rec.Resource)) ||
+				q.vaults.Has(name.VaultOf(gate.PipelineFromDetail(rec.Detail))))
+		}
 	}
 	since, until := q.loginTimeRange(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}

@@ -47,7 +47,7 @@ func checkVaultRole(a *gate.Attempt, b *fsm.RoleBinding) error {
 	return err
 }
 
-// RevokeRole revokes a role.
+// RevokeRole revokes a role. Without a path, it revokes the role for all paths.
 func (s *Service) RevokeRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
 	return s.changeRole(ctx, policy.RoleRevoke, req, func(_ *gate.Attempt, b fsm.RoleBinding) (fsm.Body, error) {
 		return &fsm.RoleRevoke{Role: b.Role, Principal: b.Principal, Vault: b.Vault, Path: b.Path}, nil
@@ -120,9 +120,12 @@ func (s *Service) changeRole(
 	}
 	out := &hizov1.RoleResponse{}
 	for _, b := range held {
-		out.Roles = append(out.Roles, b.Role)
+		if b.Path == "" {
+			out.Roles = append(out.Roles, b.Role)
+		} else {
+			out.WriterPaths = append(out.WriterPaths, b.Path)
+		}
 	}
-	out.Roles = slices.Compact(out.Roles)
 	if action == policy.RoleGrant && b.Role == policy.Writer {
 		// The role is granted, so do not fail. After an error, no other vault is visible.
 		visible, _ := res.Vaults(policy.PipelineList, "")

@@ -41,7 +41,7 @@ func checkShare(a *gate.Attempt, n fsm.ShareName) error {
 		fsm.ShareLeaseRole: fsm.ObjLeaseRole(n.Vault, n.Name), fsm.ShareUpstream: fsm.ObjUpstream(n.Vault, n.Name),
 	}[n.Kind]
 	if a.Store.Index(object) == 0 {
-		return apierror.NotFound("%s not found: check its spelling", grant.SharedResource(n))
+		return apierror.NotFound("%s not found: check its spelling; a folder cannot be shared", grant.SharedResource(n))
 	}
 	return nil
 }

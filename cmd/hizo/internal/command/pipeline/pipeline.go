@@ -98,7 +98,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	t := cli.Table{Head: []string{"PIPELINE", "RUN BY", "VARIABLES", "CREATED"}}
+	t := cli.Table{Head: []string{"PIPELINE", "WORKLOADS", "VARIABLES", "CREATED"}}
 	for _, i := range all.GetItems() {
 		t.Add(i.GetVault()+"/"+i.GetName(), fmt.Sprint(i.GetIdentities()), fmt.Sprint(i.GetVariables()),
 			cli.FormatTime(i.GetCreatedUnix()))

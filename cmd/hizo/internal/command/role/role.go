@@ -3,6 +3,7 @@ package role
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -14,7 +15,7 @@ import (
 // Cmd is `hizo role`.
 type Cmd struct {
 	Grant  grantCmd  `cmd:"" help:"Grant a role, cluster-wide or in one vault."`
-	Revoke revokeCmd `cmd:"" help:"Revoke a role."`
+	Revoke revokeCmd `cmd:"" help:"Revoke a role. Without --path, a Writer loses all paths in the vault."`
 	List   listCmd   `cmd:"" help:"List who has which role."`
 }
 
@@ -57,7 +58,11 @@ func (c *roleOf) show(s *cli.Session, r *hizov1.RoleResponse, err error) error {
 	if c.Vault != "" {
 		label += " in " + c.Vault
 	}
-	return s.ShowResult(r, err, cli.Pair(label, cli.OrDash(strings.Join(r.GetRoles(), ", "))))
+	roles := slices.Clone(r.GetRoles())
+	for _, path := range r.GetWriterPaths() {
+		roles = append(roles, "Writer of "+c.Vault+"/"+path)
+	}
+	return s.ShowResult(r, err, cli.Pair(label, cli.OrDash(strings.Join(roles, ", "))))
 }
 
 type listCmd struct {
