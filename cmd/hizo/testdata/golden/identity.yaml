@@ -4,3 +4,4 @@ created_unix: "1764000000"
 roles:
 - Auditor
 - Operator
+vault_roles: []
