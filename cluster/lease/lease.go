@@ -231,10 +231,11 @@ func (e *Engine) call(
 	}
 	ctx, cancel := context.WithTimeout(admin.restrict(ctx), e.cfg.CreateTimeout)
 	defer cancel()
-	err = do(ctx, users)
+	try := func() error { return target.Recover(role.Target, func() error { return do(ctx, users) }) }
+	err = try()
 	for errors.Is(err, target.ErrBusy) && cluster.Pause(ctx, mathrand.N(200*time.Millisecond)) {
 		// If the deadline interrupts a repeated call, keep the error that names the cause.
-		if again := do(ctx, users); again == nil || ctx.Err() == nil {
+		if again := try(); again == nil || ctx.Err() == nil {
 			err = again
 		}
 	}

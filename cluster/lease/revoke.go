@@ -323,11 +323,14 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	}
 	ctx, cancel := context.WithTimeout(g.admin.restrict(ctx), e.cfg.DropTimeout)
 	defer cancel()
-	if g.err != nil { // the administrator's secret was deleted, but the role may have a new one
-		return retryAsOtherAdmins(ctx, t, g.role, l, g.admin, g.err, g.users.Drop)
+	drop := func(ctx context.Context, u target.User) error {
+		return target.Recover(g.role.Target, func() error { return g.users.Drop(ctx, u) })
 	}
-	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))
-	err = retryAsOtherAdmins(ctx, t, g.role, l, g.admin, err, g.users.Drop)
+	if g.err != nil { // the administrator's secret was deleted, but the role may have a new one
+		return retryAsOtherAdmins(ctx, t, g.role, l, g.admin, g.err, drop)
+	}
+	err := drop(ctx, userOf(g.role, l, g.admin))
+	err = retryAsOtherAdmins(ctx, t, g.role, l, g.admin, err, drop)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err != nil {

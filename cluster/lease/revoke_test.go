@@ -164,6 +164,24 @@ func TestAdminIsMissing(t *testing.T) {
 	})
 }
 
+// The server may belong to one team, and its response may make a driver panic.
+func TestDriverPanics(t *testing.T) {
+	t.Parallel()
+	w := start(t, 1)
+	w.role("db", "stub one")
+	l := w.open("db", w.now()+time.Minute.Milliseconds())
+	response := func(context.Context, target.User) error { panic("a secret") }
+	w.server.response.Store(&response)
+	w.Await("a failed try", func() bool {
+		w.advanceClock(10 * time.Second)
+		l, _ = w.Leader().Store().Lease(l.ID)
+		return l.Tries > 0
+	})
+	if !strings.HasSuffix(l.LastError, "this is a bug") {
+		t.Errorf("the error is %q", l.LastError)
+	}
+}
+
 func TestUsernames(t *testing.T) {
 	id := [16]byte{1, 2, 3}
 	name, password := lease.NewUser(id)

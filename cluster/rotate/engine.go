@@ -397,13 +397,7 @@ func (t *runner) callWithTimeout(
 		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)
-		defer func() {
-			if p := recover(); p != nil {
-				// Do not report the panic value, which may contain a secret.
-				err = &target.Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
-			}
-		}()
-		err = f(ctx)
+		err = target.Recover(kind, func() error { return f(ctx) })
 	}()
 	select {
 	case err := <-result:

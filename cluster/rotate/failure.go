@@ -218,7 +218,12 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	ctx, cancel := context.WithTimeout(outbound.WithAllowlist(ctx, allowed), probeTimeout)
 	defer cancel()
 	before, pause := e.reachable, abandonBackoff
-	if e.reachable = to.CountReachable(ctx, r.Options.Map()); e.reachable == 0 {
+	e.reachable = 0
+	_ = target.Recover(r.Target, func() error {
+		e.reachable = to.CountReachable(ctx, r.Options.Map())
+		return nil
+	})
+	if e.reachable == 0 {
 		pause = unreachableBackoff
 	}
 	return e.reachable <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause

@@ -1,8 +1,10 @@
 package target
 
 import (
+	"context"
 	"io"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/transport/outbound"
@@ -44,4 +46,11 @@ func TestIsBlocked(t *testing.T) {
 	_ = l.Close() // the proxy itself is down
 	check("http", "", true)
 	check("socks5", "", true)
+}
+
+func TestVisitAllSurvivesAPanic(t *testing.T) {
+	errs := Step{}.VisitAll(t.Context(), make([]Address, 1), func(context.Context, int) error { panic("a secret") })
+	if errs[0] == nil || strings.Contains(errs[0].Error(), "secret") {
+		t.Errorf("got %v", errs)
+	}
 }

@@ -29,13 +29,24 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 		visits.Go(func() {
 			ctx, cancel := context.WithCancel(ctx)
 			timer := time.AfterFunc(timeout, cancel)
-			if errs[i] = visit(ctx, i); !timer.Stop() {
+			if errs[i] = Recover(s.Kind, func() error { return visit(ctx, i) }); !timer.Stop() {
 				errs[i] = s.Transient(nil, "%s does not respond in time", a)
 			}
 		})
 	}
 	visits.Wait()
 	return errs
+}
+
+// Recover calls f, and turns a panic into a transient error. Every goroutine that runs a driver needs
+// it: a server's response can make a driver panic, and the next leader would repeat the call.
+func Recover(kind string, f func() error) (err error) {
+	defer func() {
+		if recover() != nil { // do not report the value, which may contain a secret
+			err = &Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
+		}
+	}()
+	return f()
 }
 
 // IsPermanent reports whether err is marked with ErrPermanent.

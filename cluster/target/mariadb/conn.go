@@ -55,8 +55,8 @@ type session struct {
 func openSession(
 	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
 ) (*session, error) {
-	c := mysql.NewConfig()
-	c.Net, c.Addr, c.TLS, c.DialFunc = "tcp", a.String(), a.TLS, a.DialDatabase
+	c, r := mysql.NewConfig(), &relay{addr: a}
+	c.Net, c.Addr, c.TLS, c.DialFunc = "tcp", a.String(), r.driverTLS(), r.dial
 	c.User, c.Passwd = l.Username, string(l.Password.Reveal())
 	c.AllowCleartextPasswords, c.AllowOldPasswords, c.AllowFallbackToPlaintext = false, false, false
 	c.MultiStatements = multiStatements
@@ -78,7 +78,7 @@ func openSession(
 		conn, err = db.Conn(ctx)
 	}
 	if err != nil {
-		_ = db.Close()
+		_, err = db.Close(), r.cause(err)
 		var mark error
 		_, responded := errors.AsType[*mysql.MySQLError](err)
 		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate ||

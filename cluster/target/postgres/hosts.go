@@ -113,7 +113,10 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	var all sync.WaitGroup
 	for _, at := range c.hosts {
 		all.Go(func() {
-			_, err := at.salt(ctx, "hizo_probe")
+			err := target.Recover(c.Kind, func() error {
+				_, err := at.salt(ctx, "hizo_probe")
+				return err
+			})
 			if ctx.Err() == nil && !target.IsBlocked(err) &&
 				(err == nil || !errors.Is(loginError(ctx, c.Step, at, err, "", false), errDown)) {
 				n.Add(1)
@@ -167,7 +170,7 @@ func (c *call) forEachServer(f func(server) error) []error {
 	errs := make([]error, len(servers))
 	var all sync.WaitGroup
 	for i, at := range servers {
-		all.Go(func() { errs[i] = f(at) })
+		all.Go(func() { errs[i] = target.Recover(c.Kind, func() error { return f(at) }) })
 	}
 	all.Wait()
 	return errs

@@ -1,0 +1,132 @@
+package mariadb
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"sync"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// A relay checks a server's packets before the driver parses them. The driver (v1.11.0) trusts the
+// sizes that a server announces, and Go cannot recover from an allocation that fails. The server
+// may belong to one team, which must not be able to stop the cluster.
+//
+// The driver has no hook between TLS and its parser. So the relay has the TLS connection to the
+// server, and gives the driver a second one in memory. Login methods therefore work unchanged.
+type relay struct {
+	addr target.Address
+
+	mu        sync.Mutex
+	handshake error // why the TLS handshake with the server failed
+}
+
+var errTooLarge = errors.New("the server announced too large a result")
+
+// driverTLS returns the driver's TLS configuration, for its connection to the relay.
+func (r *relay) driverTLS() *tls.Config {
+	if r.addr.TLS == nil {
+		return nil
+	}
+	return &tls.Config{InsecureSkipVerify: true} //nolint:gosec // the peer is in this process
+}
+
+var relayCertificate = sync.OnceValues(func() (tls.Certificate, error) {
+	public, private, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, private)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, err
+})
+
+// dial is the driver's dial function.
+func (r *relay) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	server, err := r.addr.DialDatabase(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	theirs, ours := net.Pipe()
+	go func() {
+		_ = r.run(ctx, ours, server) // the driver reports the closed connection
+		_, _ = server.Close(), ours.Close()
+	}()
+	return theirs, nil
+}
+
+func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
+	raw := server
+	if r.addr.TLS != nil {
+		stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+		certificate, err := relayCertificate()
+		if err == nil {
+			err = copyPacket(driver, server, nil) // the greeting
+		}
+		if err == nil {
+			err = copyPacket(server, driver, nil) // the request for TLS
+		}
+		if stop(); err != nil {
+			return err
+		}
+		secured := tls.Client(server, r.addr.TLS)
+		if err := secured.HandshakeContext(ctx); err != nil {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.handshake = err
+			return err
+		}
+		server = secured
+		driver = tls.Server(driver, &tls.Config{Certificates: []tls.Certificate{certificate}, SessionTicketsDisabled: true})
+	}
+	go func() {
+		_, _ = io.Copy(server, driver)
+		_ = raw.Close() // ends the loop below
+	}()
+	loggedIn := false
+	check := func(sequence byte, payload []byte) error {
+		// Only the response to a command has the number 1. From then on, any packet may be taken for
+		// a column count. The prefixes of counts above 65,535 begin no packet that Hizo needs.
+		loggedIn = loggedIn || sequence == 1
+		if loggedIn && len(payload) > 0 && (payload[0] == 0xfd || payload[0] == 0xfe && len(payload) > 8) {
+			return errTooLarge
+		}
+		return nil
+	}
+	for {
+		if err := copyPacket(driver, server, check); err != nil {
+			return err
+		}
+	}
+}
+
+// cause returns the reason for an error of the driver's login.
+func (r *relay) cause(err error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.handshake != nil {
+		return r.handshake
+	}
+	return err
+}
+
+// copyPacket copies one packet if the optional check accepts it. A packet has a 3-byte length, a
+// sequence number and a payload (MySQL Internals, "MySQL Packets").
+func copyPacket(to io.Writer, from io.Reader, check func(sequence byte, payload []byte) error) error {
+	var header [4]byte
+	if _, err := io.ReadFull(from, header[:]); err != nil {
+		return err
+	}
+	packet := make([]byte, len(header)+(int(header[0])|int(header[1])<<8|int(header[2])<<16))
+	payload := packet[copy(packet, header[:]):]
+	_, err := io.ReadFull(from, payload)
+	if err == nil && check != nil {
+		err = check(header[3], payload)
+	}
+	if err == nil {
+		_, err = to.Write(packet)
+	}
+	return err
+}

@@ -1,0 +1,33 @@
+package mariadb
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"testing"
+)
+
+func TestRelayStopsAtALargeResult(t *testing.T) {
+	packet := func(sequence byte, payload string) []byte {
+		return append([]byte{byte(len(payload)), 0, 0, sequence}, payload...)
+	}
+	passed := bytes.Join([][]byte{
+		packet(0, "greeting"), packet(2, "\xfeanother login method"), packet(4, "\x00"), packet(1, "\x01"),
+		packet(2, ""), packet(3, "\xfe\x00\x00\x02\x00\x00\x00"),
+	}, nil)
+	for _, one := range []string{"\xfd\x01\x00\x00", "\xfe\x01\x00\x00\x00\x00\x00\x00\x00"} { // long forms of 1
+		driver, toDriver := net.Pipe()
+		server, toServer := net.Pipe()
+		go func() {
+			_, _ = server.Write(append(bytes.Clone(passed), packet(4, one)...))
+			_ = server.Close()
+		}()
+		go func() {
+			_ = new(relay).run(t.Context(), toDriver, toServer)
+			_ = toDriver.Close()
+		}()
+		if got, _ := io.ReadAll(driver); !bytes.Equal(got, passed) {
+			t.Errorf("the driver received %q, want %q", got, passed)
+		}
+	}
+}
