@@ -118,6 +118,8 @@ func (v *verifier) checkExpiryIndex() {
 			}
 		case *consumerCall:
 			expected[name] = o.Expires
+		case *storedRequester:
+			expected[name] = o.Expires
 		case *assertion:
 			expected[name] = o.Expires
 		}

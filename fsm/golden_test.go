@@ -115,7 +115,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjKeyRotation("root"), ObjKeyHoldersNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
 		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess, prefixAuthors + "x", "consumercall/x",
-		ObjDelegation("v"), "share/x",
+		ObjDelegation("v"), "share/x", prefixRequester + "x",
 	} {
 		o := newLike(kindOf(name).object)
 		n := 7

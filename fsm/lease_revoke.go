@@ -33,9 +33,9 @@ const (
 // group if their principal, issuer and claims are equal, because one job may log in many times.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
-		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
+		return t.Principal + "/" + scopeHash(tuple(nil).text(t.Issuer).claims(t.Claims))
 	}
-	return scopeHash(tuple(nil).bytes(t.Hash))
+	return t.Principal + "/" + scopeHash(tuple(nil).bytes(t.Hash))
 }
 
 // ClaimScope returns the scope name that groups the leases of all tokens with the given claim (see
@@ -79,12 +79,16 @@ type LeaseRevoke struct {
 
 // LeaseSweep starts revoking leases that have expired or are marked for revocation. It examines at
 // most Limit leases.
-type LeaseSweep struct{ Limit uint32 }
+type LeaseSweep struct {
+	Limit uint32
+	From  string // LeaseSwept.Next of the previous sweep, or empty
+}
 
 // LeaseSwept is the result of a LeaseSweep command, returned in Result.Value.
 type LeaseSwept struct {
-	Leases int  // number of leases examined
-	More   bool // more leases are due for revocation
+	Leases int    // number of leases examined
+	More   bool   // more leases are due for revocation
+	Next   string // the position among the marks at which the next sweep continues
 }
 
 // LeaseOutcomes records the results of attempts to drop the database users of revoked leases.
@@ -245,7 +249,9 @@ func (t *tx) markLeases(m leaseMark) {
 		return
 	}
 	if before := find[leaseMark](t, m.name()); before != nil {
-		m.Version = max(m.Version, before.Version)
+		if m.Version <= before.Version { // the mark covers no more of the leases before its cursor
+			m.Version, m.Cursor = before.Version, before.Cursor
+		}
 	}
 	m.Index, m.Changed = t.index, t.index
 	t.put(m.name(), &m)
@@ -296,31 +302,60 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// apply first revokes the leases that are marked for revocation, and then expired leases, oldest
-// first. It accepts the staged changes after each lease, because lookups get slower as they
-// accumulate.
+// leasesPerTurn is the most leases that a sweep examines for one group of marks before it moves on.
+const leasesPerTurn = 8
+
+// apply first revokes expired leases, oldest first, and then the leases that are marked for
+// revocation. Each of the two can use at least half of the batch, and the groups of marks take
+// turns, so that no vault can keep another's leases from being revoked. It accepts the staged
+// changes after each lease, because lookups get slower as they accumulate.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
-	left := limit
-	var marks []string
-	for name := range t.names(prefixLeaseMark, "") {
-		if marks = append(marks, name); len(marks) == MaxLeaseBatch {
+	next, reserved := b.From, 0
+	if t.nextMark(next) != "" {
+		reserved = (limit + 1) / 2
+	}
+	left, more := t.sweepLeases(limit - reserved)
+	for left += reserved; left > 0; {
+		name := t.nextMark(next)
+		if name == "" {
 			break
 		}
+		left -= t.sweepMark(name, min(left, leasesPerTurn))
+		next = afterMarkGroup(name[len(prefixLeaseMark):])
 	}
-	for _, name := range marks {
-		if left > 0 {
-			left = t.sweepMark(name, left)
-		}
-	}
-	left, more := t.sweepLeases(left)
 	out := done()
-	out.Value = LeaseSwept{Leases: limit - left, More: more || left == 0}
+	out.Value = LeaseSwept{Leases: limit - left, More: more || left == 0, Next: next}
 	return out
 }
 
+// nextMark returns the database key of the first mark at or after a position (LeaseSwept.Next). It
+// wraps around at the end, and returns "" if there is no mark.
+func (t *tx) nextMark(position string) string {
+	for _, from := range []string{position, ""} {
+		for name := range t.names(prefixLeaseMark, prefixLeaseMark+from) {
+			return name
+		}
+	}
+	return ""
+}
+
+// afterMarkGroup returns the position after the marks that have the same kind and owner as the
+// given one. The owner is a vault or a user, or the two vaults of a share.
+func afterMarkGroup(mark string) string {
+	n := 2 // KIND/VAULT
+	switch firstSegment(mark) {
+	case LeasesOfPrincipal, LeasesOfLogin, LeasesOfShare:
+		n = 3 // KIND/workload/VAULT, KIND/user/NAME or KIND/WITH/VAULT
+	}
+	if segments := strings.SplitAfter(mark, "/"); len(segments) > n {
+		return string(prefixEnd(strings.Join(segments[:n], "")))
+	}
+	return mark + "\x00"
+}
+
 // sweepMark revokes the leases that the named leaseMark covers. It examines at most `left` leases,
-// and returns `left` minus the number examined.
+// and returns how many it examined, but at least 1.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -355,7 +390,7 @@ func (t *tx) sweepMark(name string, left int) int {
 		t.put(name, &m)
 	}
 	t.accept()
-	return max(0, left-max(1, len(keys)))
+	return max(1, len(keys))
 }
 
 // sweepLeases revokes at most `left` expired leases. It returns the unused part of that limit, and

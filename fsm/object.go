@@ -133,8 +133,9 @@ var stored = map[string]storedKind{
 	"event":        {object: &Event{}, grant: noGrant},                  // INDEX ORDINAL
 	"events":       {object: &eventMark{}, grant: noGrant},
 
-	"recipients": {object: &Recipients{}, grant: noGrant}, // VAULT / PATH
-	"exposure":   {object: &exposure{}, grant: noGrant},   // VAULT / PATH
+	"recipients": {object: &Recipients{}, grant: noGrant},      // VAULT / PATH
+	"requester":  {object: &storedRequester{}, grant: noGrant}, // HASH
+	"exposure":   {object: &exposure{}, grant: noGrant},        // VAULT / PATH
 
 	"sink":       {object: &Sink{}, grant: grantOfEditors, readable: true}, // NAME
 	"sinks":      {object: &changeMark{}, grant: noGrant, readable: true},

@@ -21,7 +21,7 @@ const (
 	LimitSecretBytes Limit = iota // versions and metadata
 	LimitWorkloads
 	LimitCredentials // certificates and unused secret IDs of workloads
-	LimitLogins      // tokens and used secret IDs of workloads
+	LimitLogins      // tokens and used secret IDs of workloads, and requesters of reads with an expiry
 	LimitGrants      // role bindings, shares, and permissions to run a pipeline
 	LimitPipelines
 	LimitBindings
@@ -120,6 +120,9 @@ var charges = map[string]func(name string, o object) charge{
 	"token": func(_ string, o object) charge {
 		return charge{VaultOfWorkload(o.(*storedToken).Token.Principal), LimitLogins, 1}
 	},
+	"requester": func(_ string, o object) charge {
+		return charge{o.(*storedRequester).Requester.vault(), LimitLogins, 1}
+	},
 	"vaultroles": func(name string, o object) charge {
 		return charge{firstSegment(name), LimitGrants, int64(len(o.(*roleSet).Bindings))}
 	},
@@ -200,7 +203,8 @@ func (t *tx) acceptedUsage(name string) Usage {
 }
 
 // checkQuota returns the quota that the current command's writes exceed, or nil. Commands of nodes
-// are counted but never rejected, so that a rotation can always store its new value.
+// are counted but never rejected, so that a rotation can always store its new value. Package
+// cluster/rotate limits how far rotations exceed the quota.
 func (t *tx) checkQuota() *QuotaExceeded {
 	if strings.HasPrefix(t.cmd.Principal, "node/") {
 		return nil

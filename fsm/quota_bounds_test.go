@@ -29,7 +29,7 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 			keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
 		"it belongs to a user, who is in no vault": "link passkeys",
 		"one object in the cluster":                "claimbindings rotations events",
-		"one for each vault":                       "vaultgrants usage",
+		"one for each vault":                       "vaultgrants usage secretuses",
 		"a fixed number for each counted object": `generation origin authors rolevault sharedwith mayrun runner
 			idaudiences pipelinemark secret data exposure recipients leaseterms leasemark leasedue leasequeue leasedead
 			leaseof consumers using expiry`,

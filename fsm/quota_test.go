@@ -208,3 +208,46 @@ func TestEachVaultHasItsOwnLeaseQueue(t *testing.T) {
 		t.Errorf("queues: %v", queues)
 	}
 }
+
+// However often one vault revokes, and however many marks it has, the leases of another vault are
+// queued within a few sweeps.
+func TestOneVaultCannotStarveTheSweep(t *testing.T) {
+	w := newQuotaFixture(t)
+	open := func(vault string, i int, expires int64) fsm.Lease {
+		role, _ := w.s.LeaseRole("ml", "db")
+		l := w.NewLease(role, fmt.Sprint(vault, i), "workload/"+vault+"/w")
+		l.Pipeline, l.Login = vault+"/p", fsm.LoginScope(w.Token(l.Principal, l.Username))
+		l.Expires = w.Now() + expires
+		w.ok(w.Lease(l), w.Activate(l))
+		return l
+	}
+	revokes := []*fsm.LeaseRevoke{{Of: fsm.LeasesOfPipeline, Name: "a/p"}, {Of: fsm.LeasesOfPrincipal, Name: "workload/a/w"}}
+	for i := range 100 {
+		if l := open("a", i, 600_000); i < 50 {
+			revokes = append(revokes, &fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: l.Login})
+		}
+	}
+	for i := range 10 {
+		open("b", i, 600_000)
+	}
+	w.ok(w.revoke(fsm.LeasesOfPrincipal, "workload/b/w"))
+	open("b", 10, 10_000)
+	w.later(10_000)
+	next := ""
+	sweep := func(times int) {
+		for range times {
+			for _, r := range revokes {
+				w.ok(w.do(r))
+			}
+			c := w.Sweep(0)
+			c.Body = &fsm.LeaseSweep{Limit: 16, From: next}
+			next = w.want(fsm.CodeOK, c).Value.(fsm.LeaseSwept).Next
+		}
+	}
+	sweep(4)
+	for i := range 11 {
+		w.state(fmt.Sprint("b", i), fsm.LeaseRevoking)
+	}
+	sweep(20) // revoking again does not restart a mark
+	w.state("a99", fsm.LeaseRevoking)
+}

@@ -16,8 +16,9 @@ import (
 // On disk:
 //
 //	recipients/ VAULT / PATH     Recipients
+//	requester/ HASH              storedRequester
 //
-// The object exists only for secrets that have had a rotation configured, or were read with an
+// Recipients exists only for secrets that have had a rotation configured, or were read with an
 // expiry.
 
 // Delivery reads secret values as Injection does, and also records the caller as a recipient of
@@ -39,12 +40,12 @@ type Delivery struct {
 // Recipient summarizes one principal's reads of one secret. Reads with a declared expiry
 // (Delivery.Lifetime) and reads without one are counted in separate entries.
 type Recipient struct {
-	Principal   string     // empty in the overflow entry, which combines all principals beyond MaxRecipients
-	Version     uint32     // newest secret version that the principal received
-	Count       uint64     // number of reads
-	First, Last int64      // cluster times of the first and the last read
-	Until       int64      // cluster time until which the value must stay valid for this recipient; 0 if unknown
-	Requester   *Requester // context of the last read; nil if Until is 0, and in the overflow entry
+	Principal   string // empty in the overflow entry, which combines all principals beyond MaxRecipients
+	Version     uint32 // newest secret version that the principal received
+	Count       uint64 // number of reads
+	First, Last int64  // cluster times of the first and the last read
+	Until       int64  // cluster time until which the value must stay valid for this recipient; 0 if unknown
+	Requester   string // names the storedRequester of the last read; empty if Until is 0, and in the overflow entry
 }
 
 // RecipientList holds the principals that received a secret between two rotations.
@@ -72,21 +73,47 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) *Rec
 		l = &r.Old
 	}
 	l.Entries = slices.Clone(l.Entries)
-	same := func(e Recipient) bool { return e.Principal == principal && (e.Until == 0) == (until == 0) }
+	read := Recipient{Principal: principal, Version: version, Count: 1, First: at, Last: at, Until: until}
+	return l.merge(read, MaxRecipients)
+}
+
+// merge adds reads to their principal's entry, and returns the entry. It uses an overflow entry
+// instead of adding one to a list that has `limit` entries.
+func (l *RecipientList) merge(reads Recipient, limit int) *Recipient {
+	same := func(e Recipient) bool { return e.Principal == reads.Principal && (e.Until == 0) == (reads.Until == 0) }
 	i := slices.IndexFunc(l.Entries, same)
-	if i < 0 && len(l.Entries) >= MaxRecipients {
-		principal = ""
+	if i < 0 && len(l.Entries) >= limit {
+		reads.Principal, reads.Requester = "", ""
 		i = slices.IndexFunc(l.Entries, same)
 	}
 	if i < 0 {
-		i = len(l.Entries)
-		l.Entries = append(l.Entries, Recipient{Principal: strings.Clone(principal), First: at})
+		reads.Principal = strings.Clone(reads.Principal)
+		l.Entries = append(l.Entries, reads)
+		return &l.Entries[len(l.Entries)-1]
 	}
 	e := &l.Entries[i]
-	e.Count++
-	e.Version, e.First, e.Last, e.Until = max(e.Version, version), min(e.First, at), max(e.Last,
-		at), max(e.Until, until)
+	e.Count += reads.Count
+	e.Version, e.Until = max(e.Version, reads.Version), max(e.Until, reads.Until)
+	e.First, e.Last = min(e.First, reads.First), max(e.Last, reads.Last)
 	return e
+}
+
+// maxUntrackedRecipients replaces MaxRecipients for a secret without a rotation. No quota counts
+// recipients, so long lists must be as few as rotations.
+const maxUntrackedRecipients = 4
+
+// putRecipients stores the recipients of a secret that may have no rotation.
+func (t *tx) putRecipients(vault, path string, r *Recipients) {
+	if !t.tracksRecipients(vault, path) {
+		for _, l := range []*RecipientList{&r.Current, &r.Old} {
+			entries := l.Entries
+			l.Entries = nil
+			for _, e := range entries {
+				l.merge(e, maxUntrackedRecipients)
+			}
+		}
+	}
+	t.put(objRecipients(vault, path), r)
 }
 
 // addStale records a consumer as a recipient if the consumer's registration has expired. The
@@ -150,8 +177,9 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 		return out
 	}
 	var until int64
+	var requester string
 	if b.Lifetime > 0 {
-		until = t.time + b.Lifetime
+		until, requester = t.time+b.Lifetime, t.putRequester(b.Requester)
 		out.note = "expiry " + timeText(until)
 	}
 	noted := map[Ref]bool{} // references to several fields of one secret version count as one read
@@ -165,9 +193,9 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 			noted[ref] = true
 			r := t.recipients(ref.Vault, ref.Path)
 			if e := r.add(t.cmd.Principal, ref.Version, t.time, until); until != 0 && e.Principal != "" {
-				e.Requester = b.Requester
+				e.Requester = requester
 			}
-			t.put(objRecipients(ref.Vault, ref.Path), r)
+			t.putRecipients(ref.Vault, ref.Path, r)
 		}
 	}
 	return out

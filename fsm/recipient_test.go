@@ -109,8 +109,7 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 		60_000
 	// a shorter lifetime does not shorten the expiry that was promised earlier
 	w.ok(w.deliver("workload/ml/train", fsm.Delivery{Lifetime: 1000}, currentDB))
-	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 ||
-		got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
+	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != 5 || got[4].Count != 2*fsm.MaxRecipients-2 {
 		t.Fatalf("the list: %+v", got)
 	}
 	w.later(5000)
@@ -125,5 +124,55 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w.later(100)
 	if got := w.finish(); !strings.HasSuffix(got, "the last lifetime has expired") {
 		t.Errorf("the history says %q", got)
+	}
+}
+
+// No quota counts recipients, so only a secret with a rotation has a long list.
+func TestDeletingARotationShortensTheRecipients(t *testing.T) {
+	w := newListed(t)
+	w.schedule()
+	for i := range fsm.MaxRecipients + 2 {
+		w.ok(w.deliver(fmt.Sprint("workload/ml/w", i), fsm.Delivery{Lifetime: 1000}, currentDB))
+	}
+	long := w.s.Recipients("ml", "db").Current.Entries
+	if len(long) != fsm.MaxRecipients+1 || long[fsm.MaxRecipients].Count != 2 {
+		t.Fatalf("with a rotation: %+v", long)
+	}
+	w.ok(w.do(&fsm.RotationDelete{Vault: "ml", Path: "db"}))
+	short := w.s.Recipients("ml", "db").Current.Entries
+	if len(short) != 5 || short[4].Count != fsm.MaxRecipients-2 || short[4].Until != long[fsm.MaxRecipients].Until {
+		t.Errorf("without a rotation: %+v", short)
+	}
+}
+
+// A requester is stored once, counts against the reader's vault, expires, and never fails a read.
+func TestRequestersAreBounded(t *testing.T) {
+	w := &rotated{newQuotaFixture(t)}
+	w.ok(w.Put("ml", "other", 1), w.do(&fsm.Delegation{Vault: "a", Quota: 1}))
+	giver := w.s.Usage("ml")
+	read := func(addr string) {
+		r := &fsm.Requester{Login: fsm.Token{Principal: "workload/a/w"}, Addr: addr}
+		w.ok(w.deliver("workload/a/w", fsm.Delivery{Lifetime: 60_000, Requester: r}, currentDB,
+			fsm.Ref{Vault: "ml", Path: "other"}))
+	}
+	used := func() int64 { return w.s.Usage("a").Used[fsm.LimitLogins] }
+	read("10.0.0.1")
+	read("10.0.0.1")
+	var addrs []string
+	for _, r := range w.s.Holds() {
+		addrs = append(addrs, r.Addr)
+	}
+	if used() != 1 || w.s.Usage("ml") != giver || !slices.Equal(addrs, []string{"10.0.0.1", "10.0.0.1"}) {
+		t.Errorf("the reader uses %d and the giver %v, for the holds of %v", used(), w.s.Usage("ml"), addrs)
+	}
+	w.addUsage("a", fsm.LimitLogins, fsm.LimitLogins.Max(1))
+	read("10.0.0.2")
+	w.addUsage("a", fsm.LimitLogins, -fsm.LimitLogins.Max(1))
+	if used() != 1 {
+		t.Errorf("%d requesters after a read in a full vault", used())
+	}
+	w.later((fsm.MaxLifetime + fsm.LifetimeMargin).Milliseconds())
+	if used() != 0 {
+		t.Errorf("%d requesters have not expired", used())
 	}
 }

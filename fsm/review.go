@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"strings"
@@ -47,6 +48,41 @@ func (s *Store) LoginRevoked(r *Requester) bool {
 	}
 	// After MaxExpires, a missing credential may simply have expired.
 	return s.time < t.MaxExpires && (!certificateValid(s, t) || !secretIDValid(s, t))
+}
+
+// storedRequester is the Requester of recipients. It can be large, so it is stored once for all
+// secrets, and only while one of its reads can delay a rotation.
+type storedRequester struct {
+	Requester Requester
+	Expires   int64
+}
+
+const prefixRequester = "requester/"
+
+// vault returns the vault whose quota a storedRequester counts against, or "" if there is none.
+func (r *Requester) vault() string {
+	return cmp.Or(VaultOfWorkload(r.Login.Principal), vaultOfName(r.Pipeline))
+}
+
+// putRequester stores a Requester, and returns the value for Recipient.Requester. So that it never
+// makes a read or a login fail, it adds none once the reader's vault has used half of its logins.
+// It then returns "", and the read's expiry holds even if the reader loses access.
+func (t *tx) putRequester(r *Requester) string {
+	if r == nil {
+		return ""
+	}
+	hash := scopeHash(encodeObject(r))
+	name := prefixRequester + hash
+	if have := find[storedRequester](t, name); have != nil {
+		t.clearExpiry(have.Expires, name)
+	} else if d := find[Delegation](t, ObjDelegation(r.vault())); d != nil &&
+		t.acceptedUsage(prefixUsage + r.vault()).Used[LimitLogins] >= LimitLogins.Max(d.Quota)/2 {
+		return ""
+	}
+	expires := t.time + millis(MaxLifetime+LifetimeMargin)
+	t.put(name, &storedRequester{Requester: *r, Expires: expires})
+	t.setExpiry(expires, name)
+	return hash
 }
 
 // AccessReview records which consumers and recipients have lost or regained access. Each list has
@@ -104,8 +140,11 @@ func (s *Store) Holds() iter.Seq2[Hold, *Requester] {
 		for secret, r := range listAfter[Recipients](s, prefixRecipients, "") {
 			vault, path, _ := strings.Cut(secret, "/")
 			for _, e := range slices.Concat(r.Old.Entries, r.Current.Entries) {
-				if e.Requester != nil && e.Until+millis(LifetimeMargin) > now &&
-					!yield(Hold{vault, path, e.Principal, e.Last}, e.Requester) {
+				if e.Requester == "" || e.Until+millis(LifetimeMargin) <= now {
+					continue
+				}
+				of, ok := read[storedRequester](s, prefixRequester+e.Requester)
+				if ok && !yield(Hold{vault, path, e.Principal, e.Last}, &of.Requester) {
 					return
 				}
 			}

@@ -343,6 +343,9 @@ func (b *RotationDelete) apply(t *tx) outcome {
 		out.versions = []uint32{have.Attempt.Version}
 	}
 	t.del(ObjRotation(b.Vault, b.Path))
+	if t.lookup(objRecipients(b.Vault, b.Path)) != nil {
+		t.putRecipients(b.Vault, b.Path, t.recipients(b.Vault, b.Path))
+	}
 	for name := range t.scan(rotatedPrefix(b.Vault, b.Path)) {
 		t.del(name)
 	}

@@ -42,7 +42,7 @@ var (
 		user workload roles holder generation token secretid certificate origin authors link passkeys ssoaccount
 		ssosubject vaultroles rolevault mayrun claimbinding assertion
 		pipeline pipelinemark pipelineuser runner sealrevocation idaudiences upstream
-		rotation rotated recipients exposure
+		rotation rotated recipients requester exposure
 		leaserole leaseterms lease leasemark leasedue leasequeue leasedead leaseof
 		consumer consumercall consumers using event`)
 	// Only a cluster-wide role or a key holder changes these.

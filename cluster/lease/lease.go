@@ -62,10 +62,10 @@ type Engine struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]*slots // semaphores by VAULT/SERVER; an entry is removed when it has no calls
+	slots map[string]*slots // semaphores by name; an entry is removed when it has no calls
 }
 
-// slots is a semaphore that limits one vault's concurrent calls to one database server.
+// slots is a semaphore that limits one vault's concurrent calls to database servers.
 type slots struct {
 	taken chan struct{} // one element per running call
 	calls int           // number of running or waiting calls; guarded by Engine.mu
@@ -195,8 +195,39 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 	})
 }
 
+// acquire takes one of the `size` slots of the named semaphore. It returns target.ErrBusy if the
+// timeout comes first. A nil timeout waits until ctx is done.
+func (e *Engine) acquire(ctx context.Context, name string, size int, timeout <-chan time.Time) (func(), error) {
+	e.mu.Lock()
+	s, ok := e.slots[name]
+	if !ok {
+		s = &slots{taken: make(chan struct{}, size)}
+		e.slots[name] = s
+	}
+	s.calls++
+	e.mu.Unlock()
+	leave := func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if s.calls--; s.calls == 0 {
+			delete(e.slots, name)
+		}
+	}
+	select {
+	case s.taken <- struct{}{}:
+		return func() { <-s.taken; leave() }, nil
+	case <-timeout:
+		leave()
+		return nil, target.ErrBusy
+	case <-ctx.Done():
+		leave()
+		return nil, ctx.Err()
+	}
+}
+
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
-// vault and server, so a hung server blocks only a few clients. The wait for a turn and the call
+// vault and server, so a hung server blocks only a few clients. All servers of a delegated vault
+// share one limit, because a team can name any number of servers. The wait for a turn and the call
 // itself may each take Config.CreateTimeout. The call is repeated while the server is busy.
 func (e *Engine) call(
 	ctx context.Context, role fsm.LeaseRole, admin Admin, do func(context.Context, target.Users) error,
@@ -205,30 +236,15 @@ func (e *Engine) call(
 	if err != nil {
 		return err
 	}
-	key := role.Vault + "/" + role.Server
-	e.mu.Lock()
-	s, ok := e.slots[key]
-	if !ok {
-		s = &slots{taken: make(chan struct{}, 2*e.cfg.Workers)}
-		e.slots[key] = s
+	name := "calls/" + role.Vault
+	if admin.allowed.Unrestricted { // the vault is not delegated
+		name += "/" + role.Server
 	}
-	s.calls++
-	e.mu.Unlock()
-	defer func() {
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		if s.calls--; s.calls == 0 {
-			delete(e.slots, key)
-		}
-	}()
-	select {
-	case s.taken <- struct{}{}:
-		defer func() { <-s.taken }()
-	case <-time.After(e.cfg.CreateTimeout):
-		return target.ErrBusy
-	case <-ctx.Done():
-		return ctx.Err()
+	release, err := e.acquire(ctx, name, 2*e.cfg.Workers, time.After(e.cfg.CreateTimeout))
+	if err != nil {
+		return err
 	}
+	defer release()
 	ctx, cancel := context.WithTimeout(admin.restrict(ctx), e.cfg.CreateTimeout)
 	defer cancel()
 	err = do(ctx, users)

@@ -64,10 +64,11 @@ func throttle(ctx context.Context, since time.Time) bool {
 }
 
 func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
+	next := fsm.LeaseSweep{Limit: uint32(e.cfg.BatchSize)}
 	for {
 		changed := t.Store().Notable()
 		due, known := t.Store().LeasesDue()
-		if begin := time.Now(); known && due <= t.Now().UnixMilli() && e.sweepOnce(ctx, t) {
+		if begin := time.Now(); known && due <= t.Now().UnixMilli() && e.sweepOnce(ctx, t, &next) {
 			if !throttle(ctx, begin) {
 				return
 			}
@@ -80,11 +81,12 @@ func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 }
 
 // sweepOnce queues one batch of expired leases for revocation, and reports whether more are due.
-func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term) bool {
+// It proposes the command in `next`, and updates it for the following batch.
+func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term, next *fsm.LeaseSweep) bool {
 	if _, err := t.Keyring(); err != nil {
 		return false // this node is sealed, so it cannot decrypt the credentials needed to drop users
 	}
-	result, err := t.Propose(ctx, &fsm.LeaseSweep{Limit: uint32(e.cfg.BatchSize)})
+	result, err := t.Propose(ctx, new(*next))
 	if err != nil {
 		if ctx.Err() == nil {
 			e.log.Info("leases that are due could not be queued", "error", err)
@@ -92,6 +94,7 @@ func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term) bool {
 		return false
 	}
 	swept, ok := result.Value.(fsm.LeaseSwept)
+	next.From = swept.Next
 	return ok && swept.More
 }
 
@@ -161,10 +164,22 @@ func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, queue string) 
 	}
 }
 
+// maxVaultBatches is how many batches of one delegated vault are dropped concurrently. Each batch
+// holds administrators' credentials and the responses of Config.Workers calls in memory.
+const maxVaultBatches = 2
+
 // processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.
 func (e *Engine) processBatch(
 	ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage,
 ) bool {
+	vault := leases[0].Vault
+	if _, delegated := t.Store().Delegation(vault); delegated {
+		release, err := e.acquire(ctx, "drops/"+vault, maxVaultBatches, nil)
+		if err != nil {
+			return false
+		}
+		defer release()
+	}
 	results := e.dropBatch(ctx, t, leases, down)
 	if ctx.Err() != nil {
 		return false // leadership was lost; the next leader will process this batch again

@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -72,6 +73,33 @@ func TestServerThatHangs(t *testing.T) {
 		w.advanceClock(time.Minute)
 		return w.left() == 0
 	})
+}
+
+// A team can name any number of servers. Its users are all dropped, but only a few at a time.
+func TestDropsOfADelegatedVaultShareOneLimit(t *testing.T) {
+	t.Parallel()
+	w := start(t, 1)
+	d := fsm.Delegation{Vault: "ml", Quota: 10}
+	d.MAC = w.mac(d)
+	w.ok(w.command("user/test", &d))
+	const servers = 10
+	for i := range servers {
+		w.role(fmt.Sprint("db", i), fmt.Sprint("stub ", i))
+		w.open(fmt.Sprint("db", i), w.now()+time.Hour.Milliseconds())
+	}
+	var running atomic.Int64
+	response := func(context.Context, target.User) error {
+		defer running.Add(-1)
+		if n := running.Add(1); n > 2 {
+			t.Errorf("%d servers are called at once", n)
+		}
+		// A commit takes long enough for the other calls to begin, if they can.
+		_, _ = w.Leader().Propose(t.Context(), fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}})
+		return nil
+	}
+	w.server.response.Store(&response)
+	w.ok(w.command("user/test", &fsm.LeaseRevoke{Of: fsm.LeasesOfPrincipal, Name: "workload/ml/train"}))
+	w.Await("all users to go", func() bool { return w.left() == 0 })
 }
 
 // While one replica is down, every drop fails. The users must still be dropped on the other
@@ -155,7 +183,7 @@ func TestAdminIsMissing(t *testing.T) {
 	w.Await("a failed try", func() bool {
 		w.advanceClock(10 * time.Second)
 		l, ok := w.Leader().Store().Lease(l.ID)
-		return ok && l.Tries > 0 && strings.Contains(l.LastError, "ml/elsewhere")
+		return ok && l.Tries > 0 && strings.Contains(l.LastError, "hizo lease role show ml/lost")
 	})
 	w.put("elsewhere")
 	w.Await("the user to go", func() bool {

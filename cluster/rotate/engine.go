@@ -43,6 +43,7 @@ type Engine struct {
 	hook     func(at string) // test hook, called between steps so that tests can crash the leader there
 	calls    calls
 	diskFull func(*cluster.Node) bool // tests replace it
+	maxBytes func(quota uint32) int64 // a vault's quota of secret bytes; tests replace it
 }
 
 // New returns an Engine.
@@ -58,6 +59,7 @@ func New(cfg Config) *Engine {
 		cfg: cfg, log: cfg.Logger.With("component", "rotation"), hook: func(string) {},
 		calls:    calls{open: make(map[string]struct{})},
 		diskFull: func(n *cluster.Node) bool { return n != nil && n.DiskFull() },
+		maxBytes: fsm.LimitSecretBytes.Max,
 	}
 }
 

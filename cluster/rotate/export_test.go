@@ -9,3 +9,6 @@ func (e *Engine) SetHook(hook func(at string)) { e.hook = hook }
 func (e *Engine) SetDiskFull(full func() bool) {
 	e.diskFull = func(*cluster.Node) bool { return full() }
 }
+
+// SetMaxBytes replaces the quota of secret bytes that the engine assumes for delegated vaults.
+func (e *Engine) SetMaxBytes(n int64) { e.maxBytes = func(uint32) int64 { return n } }

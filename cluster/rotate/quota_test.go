@@ -3,6 +3,7 @@ package rotate_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,16 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
 )
+
+func (w *fixture) delegate(quota uint32) {
+	w.t.Helper()
+	d := fsm.Delegation{Vault: "ml", Quota: quota}
+	var err error
+	if d.MAC, err = w.keys.MAC(1, d.MACDomain(), d.MACBody()); err != nil {
+		w.t.Fatal(err)
+	}
+	w.must(w.do(&d))
+}
 
 // A delegated vault uses only its part of the 8 workers, and all its rotations still finish.
 func TestQuotaOfWorkers(t *testing.T) {
@@ -25,7 +36,7 @@ func TestQuotaOfWorkers(t *testing.T) {
 				<-release
 				return nil, false
 			}
-			w.must(w.do(&fsm.Delegation{Vault: "ml", Quota: quota}))
+			w.delegate(quota)
 			for i := range many {
 				w.set(fmt.Sprint(i), "account", func(r *fsm.Rotation) { r.NextRun = time.Now().UnixMilli() })
 			}
@@ -40,4 +51,32 @@ func TestQuotaOfWorkers(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Rotations continue in a full vault. At twice the quota, a running attempt still finishes, but the
+// next one waits until there is room.
+func TestRotationsCannotMultiplyTheQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFixture(t)
+		const quota = 100_000
+		w.delegate(1)
+		w.put("db", "password", "first")
+		w.set("db", "account", func(r *fsm.Rotation) { r.Grace = 60_000 })
+		w.put("large", "password", strings.Repeat("x", quota))
+		e := engine(map[string]target.Target{"account": newAccount("first")})
+		e.SetMaxBytes(quota)
+		defer w.elect(e)()
+		run := &fsm.RotationRun{Vault: "ml", Path: "db"}
+		w.must(w.do(run))
+		w.await("a new value", func() bool { return w.rotation("db").Attempt.State == fsm.RotationPromoted })
+		w.put("large", "password", strings.Repeat("x", quota))
+		w.await("the first rotation", func() bool { return len(w.history("db")) == 1 })
+		w.must(w.do(run))
+		w.await("an attempt", func() bool { return w.rotation("db").Tries > 0 || len(w.history("db")) > 1 })
+		if r := w.rotation("db"); r.Number != 1 || !strings.Contains(r.Failure, "twice its quota") {
+			t.Fatalf("%+v", r)
+		}
+		w.must(w.do(&fsm.SecretDestroy{Vault: "ml", Path: "large"}))
+		w.await("the second rotation", func() bool { return len(w.history("db")) == 2 })
+	})
 }

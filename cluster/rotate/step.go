@@ -190,6 +190,9 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	if head.Full() {
 		return errFull()
 	}
+	if err := t.checkQuota(r.Vault); err != nil {
+		return err
+	}
 	body := fsm.RotationBegin{
 		Vault: r.Vault, Path: r.Path, ID: t.attemptID(), Version: max(head.Next, 1), Old: head.Current,
 		NextRun: nextRun,
@@ -231,6 +234,18 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 		detail = "reset: the current value was not verified"
 	}
 	return t.record(ctx, r, ActionStage, detail, &body)
+}
+
+// checkQuota returns a failure if no new attempt can start in a vault. Each attempt adds a version
+// that the quota does not reject. Attempts start until the vault stores twice its quota, so that
+// they continue in a vault that is merely full.
+func (t *runner) checkQuota(vault string) error {
+	d, delegated := t.Store().Delegation(vault)
+	if !delegated || t.Store().Usage(vault).Used[fsm.LimitSecretBytes] < 2*t.maxBytes(d.Quota) {
+		return nil
+	}
+	return &failure{message: "the vault stores twice its quota of secret bytes: remove old versions with " +
+		"`hizo secret destroy`, or raise the quota with `hizo vault delegate`"}
 }
 
 // attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a

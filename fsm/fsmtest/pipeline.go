@@ -55,7 +55,10 @@ func (r *Random) pipeline(who string) fsm.Command {
 		}
 		c := r.Command(who, "open", where, &body)
 		if len(body.EncryptedVariables) < 2 {
-			c.Body = &fsm.Delivery{Injection: body, Lifetime: r.rng.Int64N(2) * 1000, Consumer: r.rng.IntN(4) == 0}
+			c.Body = &fsm.Delivery{
+				Injection: body, Lifetime: r.rng.Int64N(2) * 1000, Consumer: r.rng.IntN(4) == 0,
+				Requester: &fsm.Requester{Login: fsm.Token{Principal: c.Principal}},
+			}
 		}
 		for len(c.Audits) < len(body.Refs)+len(body.EncryptedVariables) {
 			c.Audits = append(c.Audits, c.Audits[0])
