@@ -221,7 +221,9 @@ func TestOneVaultCannotStarveTheSweep(t *testing.T) {
 		w.ok(w.Lease(l), w.Activate(l))
 		return l
 	}
-	revokes := []*fsm.LeaseRevoke{{Of: fsm.LeasesOfPipeline, Name: "a/p"}, {Of: fsm.LeasesOfPrincipal, Name: "workload/a/w"}}
+	revokes := []*fsm.LeaseRevoke{
+		{Of: fsm.LeasesOfPipeline, Name: "a/p"}, {Of: fsm.LeasesOfPrincipal, Name: "workload/a/w"},
+	}
 	for i := range 100 {
 		if l := open("a", i, 600_000); i < 50 {
 			revokes = append(revokes, &fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: l.Login})
