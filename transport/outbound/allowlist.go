@@ -222,3 +222,7 @@ func AllowlistOf(ctx context.Context) Allowlist {
 	}
 	return Allowlist{Unrestricted: true}
 }
+
+// MaxDestinations is the maximum number of servers in one rotation or lease role of a delegated
+// vault. Each connection can take a few MiB of the leader's memory.
+const MaxDestinations = 32

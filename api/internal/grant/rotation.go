@@ -55,6 +55,9 @@ func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinat
 	if err != nil || !delegated {
 		return err
 	}
+	if len(destinations) > outbound.MaxDestinations {
+		return gate.Deny("a delegated vault can name at most %d servers or audiences at once", outbound.MaxDestinations)
+	}
 	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()
 	if err := (outbound.Allowlist{Vault: vault, Entries: d.Allow}).Check(ctx, destinations...); err != nil {

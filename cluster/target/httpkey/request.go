@@ -33,7 +33,12 @@ type templateFiller struct {
 	call    *call
 	request *keyRequest
 	err     error
+	filled  int // bytes substituted so far
 }
+
+// maxFilled limits the bytes that are substituted into one request. A template can repeat a value
+// that the server chose.
+const maxFilled = 256 << 10
 
 func (f *templateFiller) fail(text string) {
 	f.err = cmp.Or(f.err, f.call.Permanent("%s: %s", f.request.Do, text))
@@ -45,6 +50,10 @@ func (f *templateFiller) fill(template string, escape func(string) string) strin
 	return keyPlaceholder.ReplaceAllStringFunc(template, func(text string) string {
 		match := keyPlaceholder.FindStringSubmatch(text)
 		scope, field := match[1], f.call.fieldFor(match[1], match[2])
+		if f.filled += f.call.scopes[scope][field].Len(); f.filled > maxFilled {
+			f.fail("the values of its placeholders exceed 256 KiB")
+			return ""
+		}
 		value := string(f.call.scopes[scope][field].Reveal())
 		switch {
 		case scope == "name":

@@ -6,11 +6,15 @@ import (
 	"errors"
 	"time"
 
+	ber "github.com/go-asn1-ber/asn1-ber"
 	"github.com/go-ldap/ldap/v3"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/transport/outbound"
 )
+
+// The decoder copies a response once for each level of nesting, and LDAP needs only a few levels.
+func init() { ber.MaxNestingDepth = 32 }
 
 // session holds an authenticated connection and the last-read state of the account's LDAP entry.
 type session struct {

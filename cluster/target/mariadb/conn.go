@@ -292,8 +292,14 @@ func parseRules(text []byte) ([]authRule, error) {
 		authRule
 		Or []authRule `json:"auth_or"`
 	}
+	if len(text) > 64<<10 {
+		return nil, errTooLarge
+	}
 	if err := json.Unmarshal(text, &priv); err != nil {
 		return nil, err
+	}
+	if len(priv.Or) > 16 { // each rule can cost a slow hash
+		return nil, errTooLarge
 	}
 	if len(priv.Or) == 0 {
 		return []authRule{priv.authRule}, nil

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 )
@@ -27,7 +28,19 @@ type relay struct {
 	handshake error // why the TLS handshake with the server failed
 }
 
-var errTooLarge = errors.New("the server announced too large a result")
+const (
+	maxPacket      = 1 << 20
+	maxLoginPacket = 16 << 10 // bounds the RSA key that the driver computes with
+)
+
+var errTooLarge = errors.New("the packet or result is too large")
+
+type deadlineWriter struct{ net.Conn }
+
+func (w deadlineWriter) Write(p []byte) (int, error) {
+	_ = w.SetWriteDeadline(time.Now().Add(time.Minute)) // if this fails, so does Write
+	return w.Conn.Write(p)
+}
 
 // driverTLS returns the driver's TLS configuration, for its connection to the relay.
 func (r *relay) driverTLS() *tls.Config {
@@ -58,7 +71,7 @@ func (r *relay) dial(ctx context.Context, network, address string) (net.Conn, er
 }
 
 func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
-	raw := server
+	raw, pipe := server, driver
 	if r.addr.TLS != nil {
 		stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 		certificate, err := relayCertificate()
@@ -82,15 +95,18 @@ func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
 		driver = tls.Server(driver, &tls.Config{Certificates: []tls.Certificate{certificate}, SessionTicketsDisabled: true})
 	}
 	go func() {
-		_, _ = io.Copy(server, driver)
-		_ = raw.Close() // ends the loop below
+		// A server that stops reading must not keep the connection after the driver has given up.
+		for copyPacket(deadlineWriter{server}, driver, nil) == nil {
+		}
+		_, _ = raw.Close(), pipe.Close() // ends the loop below
 	}()
 	loggedIn := false
 	check := func(sequence byte, payload []byte) error {
 		// Only the response to a command has the number 1. From then on, any packet may be taken for
 		// a column count. The prefixes of counts above 65,535 begin no packet that Hizo needs.
 		loggedIn = loggedIn || sequence == 1
-		if loggedIn && len(payload) > 0 && (payload[0] == 0xfd || payload[0] == 0xfe && len(payload) > 8) {
+		if !loggedIn && len(payload) > maxLoginPacket ||
+			loggedIn && len(payload) > 0 && (payload[0] == 0xfd || payload[0] == 0xfe && len(payload) > 8) {
 			return errTooLarge
 		}
 		return nil
@@ -119,7 +135,11 @@ func copyPacket(to io.Writer, from io.Reader, check func(sequence byte, payload 
 	if _, err := io.ReadFull(from, header[:]); err != nil {
 		return err
 	}
-	packet := make([]byte, len(header)+(int(header[0])|int(header[1])<<8|int(header[2])<<16))
+	size := int(header[0]) | int(header[1])<<8 | int(header[2])<<16
+	if size > maxPacket {
+		return errTooLarge
+	}
+	packet := make([]byte, len(header)+size)
 	payload := packet[copy(packet, header[:]):]
 	_, err := io.ReadFull(from, payload)
 	if err == nil && check != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"net"
+	"strings"
 	"testing"
 )
 
@@ -28,6 +29,14 @@ func TestRelayStopsAtALargeResult(t *testing.T) {
 		}()
 		if got, _ := io.ReadAll(driver); !bytes.Equal(got, passed) {
 			t.Errorf("the driver received %q, want %q", got, passed)
+		}
+	}
+}
+
+func TestRulesOfAnAccountAreBounded(t *testing.T) {
+	for n, ok := range map[int]bool{16: true, 17: false} {
+		if _, err := parseRules([]byte(`{"auth_or":[{}` + strings.Repeat(",{}", n-1) + `]}`)); (err == nil) != ok {
+			t.Errorf("%d rules: %v", n, err)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/gomodule/redigo/redis"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Redis does not replicate accounts. So each call discovers all servers of the deployment, and
@@ -159,6 +160,10 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 	}
 	visit(slices.DeleteFunc(slices.Clone(r.named), r.ignores), false)
+	limit := maxServers
+	if !outbound.AllowlistOf(ctx).Unrestricted {
+		limit = outbound.MaxDestinations
+	}
 	for len(discovered) > 0 {
 		var next []target.Address
 		for _, text := range discovered {
@@ -166,9 +171,9 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 			if r.ignores(a) || slices.Contains(g.found, a.String()) {
 				continue
 			}
-			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == maxServers {
+			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == limit {
 				g.errs = append(g.errs,
-					s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", maxServers))
+					s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", limit))
 				return g
 			}
 			if g.found = append(g.found, a.String()); !seen[a.String()] {
@@ -256,7 +261,11 @@ func (r serverOptions) visit(
 	if response, err = server.do(ctx, "the accounts", "ACL", "GETUSER", r.listUser); err != nil {
 		return server, err
 	}
-	server.stored = strings.Fields(strings.ReplaceAll(replyFields(response)["keys"], "~", ""))
+	stored := strings.ReplaceAll(replyFields(response)["keys"], "~", "")
+	if len(stored) > 256*maxServers {
+		return server, s.Permanent("%s stores too long a list of servers", a)
+	}
+	server.stored = strings.Fields(stored)
 	if hello["mode"] == "cluster" {
 		return server, server.findNodes(ctx)
 	}
