@@ -43,6 +43,7 @@ type Engine struct {
 	hook     func(at string) // test hook, called between steps so that tests can crash the leader there
 	calls    calls
 	diskFull func(*cluster.Node) bool // tests replace it
+	maxBytes func(quota uint32) int64 // a vault's quota of secret bytes; tests replace it
 }
 
 // New returns an Engine.
@@ -58,6 +59,7 @@ func New(cfg Config) *Engine {
 		cfg: cfg, log: cfg.Logger.With("component", "rotation"), hook: func(string) {},
 		calls:    calls{open: make(map[string]struct{})},
 		diskFull: func(n *cluster.Node) bool { return n != nil && n.DiskFull() },
+		maxBytes: fsm.LimitSecretBytes.Max,
 	}
 }
 
@@ -397,13 +399,7 @@ func (t *runner) callWithTimeout(
 		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)
-		defer func() {
-			if p := recover(); p != nil {
-				// Do not report the panic value, which may contain a secret.
-				err = &target.Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
-			}
-		}()
-		err = f(ctx)
+		err = target.Recover(kind, func() error { return f(ctx) })
 	}()
 	select {
 	case err := <-result:
