@@ -88,7 +88,7 @@ func quotaConsume(ctx context.Context, as *apitest.Session, id, vault string) er
 
 // Ten workloads of one team try to take all consumers, and its lead tries to take all key
 // generations.
-func TestQuotaOfStoredObjects(t *testing.T) {
+func TestPath18_QuotaOfStoredObjects(t *testing.T) {
 	t.Parallel()
 	q, ctx := startQuotaTeams(t, api.Limits{}), t.Context()
 	q.setQuota("a", 2)
