@@ -70,7 +70,7 @@ func TestRolesInVaults(t *testing.T) {
 		}
 	}
 	w.want(fsm.CodeExists, grant("user/bob", "ml", "keys"))
-	w.want(fsm.CodeNotFound, revoke("user/bob", "ml", ""))
+	w.want(fsm.CodeNotFound, revoke("user/bob", "ml", "other"))
 	w.want(fsm.CodeNotFound, revoke("user/bob", "hr", "keys"))
 	w.want(fsm.CodeNotFound, revoke("user/bob", "", "keys"))
 	w.ok(grant("user/bob", "ml", ""), grant("user/bob", "hr", ""))

@@ -3,6 +3,7 @@ package policy
 import (
 	"errors"
 	"iter"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -70,7 +71,15 @@ func ParseCondition(text string) (*Condition, error) {
 	return c, nil
 }
 
+// hasOperator matches Cedar's operator "has". A condition has no use for it, and cedar-go (v1.9.4)
+// can run out of memory compiling it. Any team's lead can write a condition, so the check does not
+// rely on a tokenizer that agrees with Cedar's, and also matches inside strings.
+var hasOperator = regexp.MustCompile(`(^|[^A-Za-z_])has(\s|/[/*])`)
+
 func parseCondition(text string) (c *Condition, problem string, err error) {
+	if hasOperator.MatchString(text) {
+		return nil, "cannot use the operator has: write context.claims.hasTag(\"ref\")", nil
+	}
 	list, err := parse(conditionName, conditionHead+text+conditionTail)
 	if err != nil {
 		return nil, "", err

@@ -72,3 +72,15 @@ func FuzzCondition(f *testing.F) {
 		c.Holds(map[string]string{"a": "x"})
 	})
 }
+
+func TestConditionHasNoHasOperator(t *testing.T) {
+	const rest = ` && context.claims.hasTag("ref") && context.claims.getTag("ref") == "has/has-alphas x"`
+	if _, err := ParseCondition("true" + rest); err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range []string{"context has claims", "(context)has\nclaims", "context has// why\nclaims"} {
+		if _, err := ParseCondition(text + rest); err == nil || !strings.Contains(err.Error(), "operator has") {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}

@@ -108,7 +108,7 @@ var table = []bug{
 	},
 	{
 		name: "lease-forgotten", promise: "a lease's user is gone when its time is over",
-		edits:  []edit{{"cluster/lease/revoke.go", "	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))\n", "	var err error\n	if l.Issued%3 != 0 {\n		err = g.users.Drop(ctx, userOf(g.role, l, g.admin))\n	}\n"}},
+		edits:  []edit{{"cluster/lease/revoke.go", "	err := drop(ctx, userOf(g.role, l, g.admin))\n", "	var err error\n	if l.Issued%3 != 0 {\n		err = drop(ctx, userOf(g.role, l, g.admin))\n	}\n"}},
 		faults: "gossip-only", seeds: 1, says: `lease: `,
 	},
 	{

@@ -33,12 +33,28 @@ func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
 	}
 	vaultRoles = slices.DeleteFunc(vaultRoles, func(b fsm.RoleBinding) bool { return res.IsWithheld(c, b) })
 	return &hizov1.WhoAmIResponse{
-		VaultRoles: RolesToProto(vaultRoles), Groups: c.Groups,
+		VaultRoles: RolesToProto(limitRoles(vaultRoles)), Groups: c.Groups,
 		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000,
 		MaxExpiresUnix: c.MaxExpires / 1000,
 		ClusterId:      fmt.Sprintf("%x", res.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
 		IssuedUnix: token.Issued / 1000,
 	}
+}
+
+// limitRoles keeps each role without a path once, and the first fsm.MaxVaultRoles paths, in each
+// vault. Otherwise one team could make a user's session too large through the user's groups.
+func limitRoles(bindings []fsm.RoleBinding) []fsm.RoleBinding {
+	seen, paths := map[[3]string]bool{}, map[string]int{}
+	return slices.DeleteFunc(bindings, func(b fsm.RoleBinding) bool {
+		key := [3]string{b.Vault, b.Role, b.Path}
+		if seen[key] {
+			return true
+		}
+		if seen[key] = true; b.Path != "" {
+			paths[b.Vault]++
+		}
+		return b.Path != "" && paths[b.Vault] > fsm.MaxVaultRoles
+	})
 }
 
 // RolesToProto converts role bindings to their API form.
