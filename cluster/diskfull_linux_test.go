@@ -92,18 +92,18 @@ func testDiskFull(t *testing.T) {
 	defer stop()
 	w.progress(t, 20)
 
-	fill := func(n *clustertest.Node) (empty func()) {
+	fill := func(n *clustertest.Node, leave int64) (empty func()) {
 		path := filepath.Join(mounted[n.ID], "somebody-elses")
 		f, err := os.Create(path)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer f.Close()
-		block := make([]byte, 1<<20)
-		for err == nil { // write until no space is left
+		block, fs := make([]byte, 256<<10), syscall.Statfs_t{}
+		for err == nil && syscall.Statfs(path, &fs) == nil && int64(fs.Bavail)*fs.Bsize >= leave {
 			_, err = f.Write(block)
 		}
-		if !errors.Is(err, syscall.ENOSPC) {
+		if (leave == 0 || err != nil) && !errors.Is(err, syscall.ENOSPC) {
 			t.Fatal(err)
 		}
 		return func() {
@@ -115,7 +115,7 @@ func testDiskFull(t *testing.T) {
 
 	// When the leader's disk fills up, another node takes over and writes continue.
 	first := c.Leader()
-	empty := []func(){fill(first)}
+	empty := []func(){fill(first, 0)}
 	c.Await("another node leads", func() bool { return !first.IsLeader() && c.Leader() != first })
 	if s := first.Status().Disk; !s.Low {
 		t.Errorf("a full disk is not called low: %+v", s)
@@ -133,11 +133,15 @@ func testDiskFull(t *testing.T) {
 	}
 	w.size.Store(100)
 
-	// When all disks are full, writes are rejected with an explicit error.
+	// When all disks are full, writes are rejected with an explicit error. The large records may
+	// still be flushed, and a node halts if a flush fails, so leave room for that.
 	for _, n := range c.Nodes {
 		if n != first {
-			empty = append(empty, fill(n))
+			empty = append(empty, fill(n, 1<<20))
 		}
+	}
+	for _, n := range c.Nodes {
+		c.Await(n.ID+" has measured its disk", func() bool { return n.Status().Disk.Low })
 	}
 	c.Await("records are rejected", func() bool { return w.rejected() })
 	before := w.count()

@@ -88,6 +88,9 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 		return nil, "is one expression", nil // a closing brace in the text could otherwise inject a second policy
 	}
 	tree := (*ast.Policy)(list[0].AST())
+	if depth(tree.Conditions[0].Body) > maxConditionDepth {
+		return nil, "is nested too deeply: combine simple comparisons with && and ||", nil
+	}
 	if err := conditionValidator().Policy("", tree); err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		return nil, addSuggestion(first), nil
@@ -118,6 +121,27 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 		problem = "asks for no claim, so it holds for all tokens or for none"
 	}
 	return c, problem, nil
+}
+
+// maxConditionDepth bounds the work of Cedar's validator, which can be exponential in the depth.
+const maxConditionDepth = 10
+
+// depth returns the depth of an expression, without counting && and ||.
+func depth(n ast.IsNode) (deepest int) {
+	root := true
+	ast.Inspect(ast.NewNode(n), func(child ast.IsNode) bool {
+		if root {
+			root = false
+			return true
+		}
+		deepest = max(deepest, depth(child))
+		return false
+	})
+	switch n.(type) {
+	case ast.NodeTypeAnd, ast.NodeTypeOr:
+		return deepest
+	}
+	return deepest + 1
 }
 
 // ownLines makes the line numbers in a *TextError relative to the condition, instead of the policy

@@ -84,3 +84,13 @@ func TestConditionHasNoHasOperator(t *testing.T) {
 		}
 	}
 }
+
+func TestConditionDepth(t *testing.T) {
+	const simple = `context.claims.hasTag("ref")` // 3 deep
+	for nots, ok := range map[int]bool{maxConditionDepth - 3: true, maxConditionDepth - 2: false} {
+		text := strings.Repeat("!(", nots) + simple + strings.Repeat(")", nots) + strings.Repeat(" || "+simple, 50)
+		if _, err := ParseCondition(text); (err == nil) != ok {
+			t.Errorf("%d operators: %v", nots, err)
+		}
+	}
+}

@@ -83,8 +83,14 @@ func parseDescription(text string) (*description, error) {
 		}
 		text = string(file)
 	}
-	begun := false
-	for _, t := range lexer.Tokenize(text) {
+	if len(text) > maxDescriptionBytes {
+		return nil, fmt.Errorf("a description has at most %d bytes", maxDescriptionBytes)
+	}
+	tokens, begun := lexer.Tokenize(text), false
+	if len(tokens) > maxDescriptionTokens {
+		return nil, fmt.Errorf("a description has at most %d keys, values and punctuation marks", maxDescriptionTokens)
+	}
+	for _, t := range tokens {
 		if t.Type == token.AnchorType || t.Type == token.AliasType || t.Type == token.TagType ||
 			t.Type == token.DocumentHeaderType && begun {
 			return nil, fmt.Errorf("line %d: a description is one document without anchors, aliases and tags",
@@ -98,6 +104,12 @@ func parseDescription(text string) (*description, error) {
 	}
 	return d, d.validate()
 }
+
+// The memory that the YAML parser needs is quadratic in the nesting, which it does not limit.
+const (
+	maxDescriptionBytes  = 8 << 10
+	maxDescriptionTokens = 1500
+)
 
 // serviceGenerates reports whether the service generates the new key, instead of receiving one from
 // Hizo.
