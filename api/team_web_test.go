@@ -356,3 +356,35 @@ func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 	c.unshare("hizo://ml/key", "a")
 	await(fsm.RotationIdle, 0)
 }
+
+// A lead chooses the names of groups, and others paste the suggested commands into a shell.
+func TestSuggestedCommandsQuoteGroups(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	lena := c.Team("a", "lena")
+	c.Put("a", "db", "password", "x")
+	c.job("a/job", "hizo://a/db#password")
+	const group = "group/two words"
+	must(lena.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Writer", Name: group, Vault: "a"}))
+	must(lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "job", Users: []string{group}}))
+	quoted := 0
+	for _, path := range must(c.Engineer.(ctx, &hizov1.WhoCanRequest{Resource: "a/db"})).GetPaths() {
+		if strings.Contains(path.GetRevokeCommand(), "'"+group+"'") {
+			quoted++
+		}
+	}
+	if quoted != 2 {
+		t.Errorf("%d commands quote the group, want 2", quoted)
+	}
+}
+
+func TestLeadCannotExplainClusterActions(t *testing.T) {
+	t.Parallel()
+	c := startNeighbors(t, 1)
+	c.User("bob", "Auditor")
+	_, err := c.Team("a", "lena").Policies().Explain(t.Context(),
+		&hizov1.ExplainRequest{Principal: "user/bob", Action: "audit.read", Resource: "workload/a/x"})
+	if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		t.Errorf("got %v", err)
+	}
+}

@@ -120,7 +120,7 @@ func checkSweeps(leaves [][]byte, events []history.Event) (violations []string) 
 	bound, removed, deletions := false, map[string]bool{}, 0
 	for seq, leaf := range leaves {
 		for _, r := range expand(leaf) {
-			binding := r.Resource == "binding/"+Sweep && !strings.HasSuffix(r.Detail, "duplicate")
+			binding := strings.HasSuffix(r.Resource, "/"+Sweep) && !strings.HasSuffix(r.Detail, "duplicate")
 			job := strings.HasSuffix(r.Principal, "/"+Sweep)
 			switch {
 			case !done(r):

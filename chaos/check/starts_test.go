@@ -107,10 +107,10 @@ func TestSweeps(t *testing.T) {
 	refused := startRecord()
 	refused.Outcome = fsm.CodeUsed
 	records := map[string]fsm.AuditRecord{
-		"bind":         {Action: "binding.put", Resource: "binding/" + Sweep},
-		"unbind":       {Action: "binding.delete", Resource: "binding/" + Sweep},
-		"bind-again":   {Action: "binding.put", Resource: "binding/" + Sweep, Detail: "by issuer ci; duplicate"},
-		"unbind-again": {Action: "binding.delete", Resource: "binding/" + Sweep, Detail: "duplicate"},
+		"bind":         {Action: "binding.put", Resource: "binding/v/" + Sweep},
+		"unbind":       {Action: "binding.delete", Resource: "binding/v/" + Sweep},
+		"bind-again":   {Action: "binding.put", Resource: "binding/v/" + Sweep, Detail: "by issuer ci; duplicate"},
+		"unbind-again": {Action: "binding.delete", Resource: "binding/v/" + Sweep, Detail: "duplicate"},
 		"unset-A":      {Action: "pipeline.grant", Detail: "variable A is removed, was hizo://v/k#v"},
 		"unset-B":      {Action: "pipeline.grant", Detail: "variable B is removed, was hizo://v/k#v"},
 		"start":        startRecord(),

@@ -3,7 +3,6 @@ package identity
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -189,7 +188,7 @@ func (l *grants) addRoles(g fsm.Grant) {
 			continue
 		}
 		holder := strings.TrimPrefix(b.Principal, "user/")
-		grant, command := "role/"+b.Role+"/"+holder, "hizo role revoke "+b.Role+" "+shellWord(holder)
+		grant, command := "role/"+b.Role+"/"+holder, "hizo role revoke "+b.Role+" "+name.ShellWord(holder)
 		if b.Vault != "" {
 			grant, command = grant+"@"+b.Vault, command+" --vault "+b.Vault
 		}
@@ -211,19 +210,8 @@ func (l *grants) addPipelineUser(g fsm.Grant) {
 	if u := g.Object.(*fsm.PipelineUser); !l.isAuthor(u.Principal) {
 		pipeline := u.Vault + "/" + u.Pipeline
 		l.review("pipeline-user/"+g.Name, u.Principal+" runs the pipeline "+pipeline,
-			"hizo pipeline disallow "+pipeline+" "+shellWord(u.Principal))
+			"hizo pipeline disallow "+pipeline+" "+name.ShellWord(u.Principal))
 	}
-}
-
-var plainWord = regexp.MustCompile(`^[\w@/.-]+$`)
-
-// shellWord quotes a principal for a command that the reader will paste into a shell. A group's
-// name can contain any printable character, and the author under review has chosen it.
-func shellWord(s string) string {
-	if plainWord.MatchString(s) {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
 // addAccount adds a single sign-on account that was bound with a one-time link of the author. The

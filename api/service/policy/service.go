@@ -190,7 +190,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 		// A user belongs to no vault, so a team may ask about any user's access to its own vault.
 		// The pipeline must be in that vault too, or the explanation would describe it.
 		vault := asked.Resource.Vault()
-		if p.Kind == name.KindUser && p != a.Caller.Principal && vault != "" &&
+		if p.Kind == name.KindUser && p != a.Caller.Principal && vault != "" && asked.Action.HasVaultScope() &&
 			(req.GetPipeline() == "" || name.VaultOf(req.GetPipeline()) == vault) {
 			a.Subjects[0].Resource = policy.Vault(vault)
 		}

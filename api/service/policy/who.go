@@ -276,12 +276,12 @@ func leavePipelineCommand(pipeline string, who *gate.Caller) string {
 	if who.Principal.Kind == name.KindWorkload {
 		return "hizo pipeline identity remove " + pipeline + " " + who.Principal.Name
 	}
-	return "hizo pipeline disallow " + pipeline + " " + who.Name
+	return "hizo pipeline disallow " + pipeline + " " + name.ShellWord(who.Name)
 }
 
 // rolePath returns the path that a role binding gives.
 func rolePath(b fsm.RoleBinding) *hizov1.AccessPath {
-	command := "hizo role revoke " + b.Role + " " + strings.TrimPrefix(b.Principal, "user/")
+	command := "hizo role revoke " + b.Role + " " + name.ShellWord(strings.TrimPrefix(b.Principal, "user/"))
 	if b.Vault != "" {
 		command += " --vault " + b.Vault
 	}
