@@ -368,7 +368,7 @@ func TestSuggestedCommandsQuoteGroups(t *testing.T) {
 	must(lena.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Writer", Name: group, Vault: "a"}))
 	must(lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "job", Users: []string{group}}))
 	quoted := 0
-	for _, path := range must(c.Engineer.(ctx, &hizov1.WhoCanRequest{Resource: "a/db"})).GetPaths() {
+	for _, path := range must(c.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: "a/db"})).GetPaths() {
 		if strings.Contains(path.GetRevokeCommand(), "'"+group+"'") {
 			quoted++
 		}
