@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -96,6 +97,9 @@ func (e *experiment) run(steps int) {
 		}
 		if e.extra != nil {
 			e.attack(e.draw(e.extra))
+			// With a share, a's changes wake b's watches, which then defer their next check. That is
+			// only latency, but it decides which of b's events a resync replaces.
+			settle()
 		}
 		e.observe(e.draw(e.rows))
 		e.compareValues()
@@ -132,6 +136,9 @@ func (e *experiment) attack(r row, who role) {
 	e.recent = append(e.recent, c)
 }
 
+// An ID token contains the number of its audit record, so its length depends on a log position.
+var sealedLength = regexp.MustCompile(`"sealed":\d+`)
+
 // observe sends a row as team b to both clusters.
 func (e *experiment) observe(r row, who role) {
 	var got [2]string
@@ -139,7 +146,9 @@ func (e *experiment) observe(r row, who role) {
 		r.prepare(l.b)
 		response := l.b.try(who, r.method, r.request)
 		l.b.remember(r, response, l.b.own)
-		got[i] = response.without(e.shared)
+		if got[i] = response.without(e.shared); r.method == "IDTokenService/IssueIDToken" {
+			got[i] = sealedLength.ReplaceAllString(got[i], "")
+		}
 	}
 	e.equal(call{who: who, method: r.method, request: r.request}, got[0], got[1])
 	settleAfter(r)

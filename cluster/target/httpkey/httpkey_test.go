@@ -159,3 +159,12 @@ func TestDryRunFindsAProofThatAcceptsAnyKey(t *testing.T) {
 		}
 	}
 }
+
+func TestValuesFromAResponseAreBounded(t *testing.T) {
+	a, _ := respondWith(t, 200, `{"a":"`+strings.Repeat("x", 200<<10)+`"}`)
+	a.Config["description"] += "login: {do: POST /login, take: {login.one: /a, login.two: /a}}\n"
+	err := httpkey.New(targettest.Loopback).Apply(t.Context(), a)
+	if !errors.Is(err, target.ErrPermanent) || !strings.Contains(err.Error(), "exceed 256 KiB") {
+		t.Errorf("got %v", err)
+	}
+}

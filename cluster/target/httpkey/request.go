@@ -36,8 +36,8 @@ type templateFiller struct {
 	filled  int // bytes substituted so far
 }
 
-// maxFilled limits the bytes that are substituted into one request. A template can repeat a value
-// that the server chose.
+// maxFilled limits the bytes that are substituted into one request, or taken from one response. A
+// description can repeat a value that the server chose.
 const maxFilled = 256 << 10
 
 func (f *templateFiller) fail(text string) {
@@ -149,10 +149,14 @@ func (c *call) do(
 	case !ok:
 		return response, c.api.StatusError(r.Do, response.Status)
 	}
+	taken := 0
 	for into, pointer := range r.Take {
 		text := jsonapi.Text(response.Body, pointer)
 		if text == "" {
 			return response, c.Permanent("%s: the response has no text or number at %s", r.Do, pointer)
+		}
+		if taken += len(text); taken > maxFilled {
+			return response, c.Permanent("%s: the values taken from the response exceed 256 KiB", r.Do)
 		}
 		scope, name, _ := strings.Cut(into, ".")
 		c.scopes[scope][c.fieldFor(scope, name)] = secret.Copy([]byte(text))
