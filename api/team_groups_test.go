@@ -271,7 +271,7 @@ func TestGroupsHoldRolesInAVault(t *testing.T) {
 }
 
 // A group's name must not change how its members' audit records are parsed.
-func TestGroupsRunPipelinesOnRecord(t *testing.T) {
+func TestGroupRunsAreAudited(t *testing.T) {
 	t.Parallel()
 	w, ctx := newGroupFixture(t, 1), t.Context()
 	for i, group := range []string{
@@ -288,7 +288,7 @@ func TestGroupsRunPipelinesOnRecord(t *testing.T) {
 		for _, r := range []*hizov1.Release{who, what.GetLast()} {
 			if r.GetPrincipal() != member.Principal || r.GetAsPipeline() != "ml/train" || r.GetField() != "password" ||
 				gate.GroupFromDetail(r.GetDetail()) != "group/"+group {
-				t.Errorf("%q: on record: %v", group, r)
+				t.Errorf("%q: audit record: %v", group, r)
 			}
 		}
 		check := must(member.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "train"}))

@@ -168,7 +168,7 @@ func TestQuotaOfRequests(t *testing.T) {
 	}
 
 	// Outsiders use nothing, whether they are denied or have a cluster-wide role.
-	for _, as := range []*apitest.Session{q.bert, q.User("stranger"), q.Engineer} {
+	for _, as := range []*apitest.Session{q.bert, q.User("no-roles"), q.Engineer} {
 		for range 45 {
 			_ = reveal(as, "a")
 		}

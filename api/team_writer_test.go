@@ -166,7 +166,7 @@ func TestWriterCannotChangeWhatTheClusterUses(t *testing.T) {
 		}
 	}
 
-	// The same changes of other secrets succeed at once, whatever another team does meanwhile.
+	// The Writer can make these changes to other secrets, even while another team makes changes.
 	c.Vault("b")
 	attempts := 0
 	c.meanwhile.Store(new(func() {
