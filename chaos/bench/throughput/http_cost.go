@@ -19,7 +19,7 @@ const (
 
 var httpAims = []aim{
 	{
-		text: "servers' CPU time for a reveal by gRPC", base: cell{hizoBefore, "read", costClients},
+		text: "servers' CPU time for a reveal by gRPC", base: cell{hizoBefore, "grpc", costClients},
 		of: serversTime, most: 1.05,
 	},
 	{
@@ -40,18 +40,36 @@ var httpAims = []aim{
 	},
 }
 
-// costRound measures each operation that httpAims refers to. It shuffles the operations for each
-// time slice, so that their order does not bias the results.
-func (r *report) costRound(ctx context.Context, out io.Writer) error {
+// measureCosts runs the rounds for httpAims. The comparison with the older build comes first and has
+// its own rounds, so that both clusters have served the same load. Otherwise the deferred work of the
+// HTTP requests, such as compactions, would count against the current build.
+func (r *report) measureCosts(ctx context.Context, out io.Writer) error {
 	now := r.system(hizoNow)
-	cells := []cell{{hizoNow, "read", costClients}}
-	ops := []operation{now.read}
+	if r.o.before != "" {
+		cells := []cell{{hizoNow, "grpc", costClients}, {hizoBefore, "grpc", costClients}}
+		for round := range r.o.rounds {
+			fmt.Fprintln(out, "CPU time of both builds, round", round+1)
+			if err := r.costRound(ctx, out, cells, []operation{now.read, r.system(hizoBefore).read}); err != nil {
+				return err
+			}
+		}
+	}
+	cells, ops := []cell{{hizoNow, "read", costClients}}, []operation{now.read}
 	for _, name := range httpReads {
 		cells, ops = append(cells, cell{hizoNow, name, costClients}), append(ops, now.http[name])
 	}
-	if r.o.before != "" {
-		cells, ops = append(cells, cell{hizoBefore, "read", costClients}), append(ops, r.system(hizoBefore).read)
+	for round := range r.o.rounds {
+		fmt.Fprintln(out, "CPU time of each protocol, round", round+1)
+		if err := r.costRound(ctx, out, cells, ops); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// costRound measures each operation, and stores the result of ops[i] in cells[i]. It shuffles the
+// operations for each time slice, so that their order does not bias the results.
+func (r *report) costRound(ctx context.Context, out io.Writer, cells []cell, ops []operation) error {
 	samples := make([][]measurement, len(cells))
 	for range costSlices {
 		for _, i := range rand.Perm(len(cells)) {

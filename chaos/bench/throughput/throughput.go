@@ -121,11 +121,8 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 	}
 	if o.httpCost { // measure the HTTP cost first, while the cluster is fresh
 		cost := report{o: o, systems: rep.systems, cells: make(map[cell][]measurement)}
-		for round := range o.rounds {
-			fmt.Fprintln(out, "CPU time, round", round+1)
-			if err := cost.costRound(ctx, out); err != nil {
-				return err
-			}
+		if err := cost.measureCosts(ctx, out); err != nil {
+			return err
 		}
 		rep.httpCost = cost.costMarkdown()
 	}
