@@ -73,9 +73,10 @@ class Tracker:
             self._wakes.put(None)
             return not self._stopped.is_set()
 
-    def detach(self, follower: weakref.ref[object]) -> None:
+    def detach(self, follower: weakref.ref[object], getpid: Callable[[], int] = os.getpid) -> None:
+        # This runs as a weak reference's callback, possibly at exit, when the module's globals are gone.
         self._followers.pop(follower, None)
-        if os.getpid() == self._pid:
+        if getpid() == self._pid:
             self._wakes.put(None)
 
     def needed(self) -> bool:
