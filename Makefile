@@ -53,9 +53,11 @@ TEST_LINK := $(if $(filter Linux,$(shell uname)),-ldflags=-linkmode=internal)
 # `make lint` runs vet.
 GOTEST = GOGC=200 $(GO) test -vet=off $(TEST_LINK) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel 3 -timeout 20m
 
-# $(call test_tools,FLAGS) tests the modules in tools/, unless PKG is set. tools/browser is the suite
-# "web" of `make e2e`. -count=1, because the test cache does not track files outside a module.
-test_tools = $(if $(filter ./...,$(PKG)),for module in tools $(filter-out tools/browser/,$(TOOL_MODULES)); \
+# $(call test_tools,FLAGS) tests the modules in tools/ if WITH_TOOLS is set, as it is with the default
+# PKG. tools/browser is the suite "web" of `make e2e`. -count=1, because the test cache does not track
+# files outside a module.
+WITH_TOOLS ?= $(filter ./...,$(PKG))
+test_tools = $(if $(WITH_TOOLS),for module in tools $(filter-out tools/browser/,$(TOOL_MODULES)); \
   do (cd $$module && $(GOTEST) $(1) -count=1 ./...); done)
 
 # The nodes of a test cluster sync many small files, which costs far less in memory. The integration
@@ -132,11 +134,11 @@ image: build ## Build the container image localhost/hizo:local; BASE=IMAGE ENGIN
 dist: ## Build the release archives into build/dist; CLIENTS=darwin/arm64 SERVERS=linux/amd64
 	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' CYCLONEDX=$(CYCLONEDX) deploy/release/build.sh
 
-.PHONY: clean
-clean: ## Remove bin/ and build/
-	rm -rf bin build
-
 # Steps of the targets above, and maintenance tasks (CONTRIBUTING.md).
+
+.PHONY: clean
+clean:
+	rm -rf bin build
 
 .PHONY: hizo
 hizo:
