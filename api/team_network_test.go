@@ -310,6 +310,17 @@ func TestPath11_TargetsReachOnlyTheAllowlist(t *testing.T) {
 	must(0, n.allow("c", server))
 }
 
+func TestADelegatedVaultNamesAtMost32Servers(t *testing.T) {
+	n := startNetTeams(t)
+	must(0, n.allow("a", "127.0.0.1"))
+	hosts := "tls=disable host=127.0.0.1:1" + strings.Repeat(",127.0.0.1:1", 31)
+	must(0, n.setRotation(n.lena, "a/db", "postgresql", hosts))
+	n.fails(n.setRotation(n.lena, "a/db", "postgresql", hosts+" verify_at=127.0.0.1:1"),
+		hizov1.ReasonPermissionDenied, "at most 32 servers")
+	n.fails(n.putRole(n.lena, "a/db", "postgresql", "a/admin", hosts+",127.0.0.1:1"),
+		hizov1.ReasonPermissionDenied, "at most 32 servers")
+}
+
 func TestPath11_AddressThatAServerNames(t *testing.T) {
 	n := startNetTeams(t)
 	primary, replica := servertest.StartRedis(t), servertest.StartRedis(t)

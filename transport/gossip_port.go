@@ -1,9 +1,11 @@
 package transport
 
 import (
+	"errors"
 	"io"
 	"net"
 	"net/netip"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
@@ -18,11 +20,21 @@ const (
 	gossipBytes = 256 << 10
 )
 
-// gossipPort is a memberlist transport that limits unauthenticated TCP connections.
+// Each message has a byte with the version of its encryption. memberlist (v0.6.0) does not
+// authenticate that byte, and is not safe against a change of it. So messages with another version
+// than the one that all members send are dropped before memberlist sees them.
+const (
+	encryptionVersion = 1
+	streamHeader      = 5 // bytes before the version on a TCP connection: the type and the length
+)
+
+// gossipPort is a memberlist transport that limits and checks unauthenticated input.
 type gossipPort struct {
 	*memberlist.NetTransport
-	streams chan net.Conn
-	done    chan struct{}
+	labelHeader int // bytes before each packet and each accepted stream: a type, a length and the label
+	packets     chan *memberlist.Packet
+	streams     chan net.Conn
+	done        chan struct{}
 }
 
 // listenForGossip opens the port that mc specifies, and stores the actual port number in mc.
@@ -40,9 +52,30 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 		mc.BindPort = inner.GetAutoBindPort()
 		mc.AdvertisePort = mc.BindPort
 	}
-	p := &gossipPort{NetTransport: inner, streams: make(chan net.Conn), done: make(chan struct{})}
+	p := &gossipPort{
+		NetTransport: inner, labelHeader: 2 + len(mc.Label), packets: make(chan *memberlist.Packet),
+		streams: make(chan net.Conn), done: make(chan struct{}),
+	}
 	go p.serve()
+	go p.filterPackets()
 	return p, nil
+}
+
+func (p *gossipPort) filterPackets() {
+	for {
+		select {
+		case packet := <-p.NetTransport.PacketCh():
+			if len(packet.Buf) <= p.labelHeader || packet.Buf[p.labelHeader] != encryptionVersion {
+				continue
+			}
+			select {
+			case p.packets <- packet:
+			case <-p.done:
+			}
+		case <-p.done:
+			return
+		}
+	}
 }
 
 func (p *gossipPort) serve() {
@@ -59,7 +92,7 @@ func (p *gossipPort) serve() {
 			}
 			if held, ok := slots.Hold(conn, func(netip.Addr) {}); ok {
 				select {
-				case p.streams <- limitedConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:
+				case p.streams <- newGossipConn(held, p.labelHeader+streamHeader):
 				case <-p.done:
 					_ = held.Close()
 				}
@@ -73,16 +106,44 @@ func (p *gossipPort) serve() {
 // StreamCh implements memberlist.Transport.
 func (p *gossipPort) StreamCh() <-chan net.Conn { return p.streams }
 
+// PacketCh implements memberlist.Transport.
+func (p *gossipPort) PacketCh() <-chan *memberlist.Packet { return p.packets }
+
+// DialAddressTimeout implements memberlist.NodeAwareTransport, by which memberlist opens all
+// connections.
+func (p *gossipPort) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	conn, err := p.NetTransport.DialAddressTimeout(a, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return newGossipConn(conn, streamHeader), nil
+}
+
 // Shutdown implements memberlist.Transport. memberlist calls it once.
 func (p *gossipPort) Shutdown() error {
 	defer close(p.done)
 	return p.NetTransport.Shutdown()
 }
 
-// limitedConn is a connection from which only a fixed number of bytes can be read.
-type limitedConn struct {
+// gossipConn is a connection that carries one message. At most gossipBytes can be read from it.
+type gossipConn struct {
 	net.Conn
-	rest io.Reader
+	rest      io.Reader
+	versionAt int // position of the encryption version in the unread bytes; negative once it is checked
 }
 
-func (c limitedConn) Read(b []byte) (int, error) { return c.rest.Read(b) }
+func newGossipConn(conn net.Conn, versionAt int) *gossipConn {
+	return &gossipConn{conn, io.LimitReader(conn, gossipBytes), versionAt}
+}
+
+var errEncryptionVersion = errors.New("the message has another encryption version")
+
+func (c *gossipConn) Read(b []byte) (int, error) {
+	n, err := c.rest.Read(b)
+	if 0 <= c.versionAt && c.versionAt < n && b[c.versionAt] != encryptionVersion {
+		c.rest = io.MultiReader() // has no bytes
+		return 0, errEncryptionVersion
+	}
+	c.versionAt -= n
+	return n, err
+}

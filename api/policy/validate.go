@@ -273,6 +273,10 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 		return nil, textError(policy, whole.problemAt(offset,
 			fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
 	}
+	if at := chainedHas.FindStringIndex(blankLiterals(text)); at != nil {
+		return nil, textError(policy, whole.problemAt(at[1]-1,
+			"has takes one attribute: instead of `x has a.b`, write `x has a && x.a has b`"))
+	}
 	list, err := cedar.NewPolicyListFromBytes(policy, []byte(text))
 	if err != nil {
 		return nil, textError(policy, whole.syntax(err))
@@ -281,7 +285,44 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 		return nil, textError(policy, whole.problemAt(list[MaxStatements].Position().Offset,
 			fmt.Sprintf("has %d statements, at most %d are allowed: split it", len(list), MaxStatements)))
 	}
+	for _, p := range list {
+		if hasDeepOperand((*ast.Policy)(p.AST())) {
+			return nil, textError(policy, whole.problemAt(p.Position().Offset,
+				"an operand of `is … in` or getTag is nested too deeply: combine simple comparisons with && and ||"))
+		}
+	}
 	return list, nil
+}
+
+var (
+	// chainedHas matches `x has a.b`. cedar-go (v1.9.4) expands it while parsing, and repeats x for
+	// each attribute, so it must be rejected before that.
+	chainedHas = regexp.MustCompile(`(^|[^A-Za-z_])has\s+\w+\s*\.`)
+	// stringOrComment matches the strings and comments that cedar-go's scanner accepts.
+	stringOrComment = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|//[^\n]*|/\*.*?\*/`)
+)
+
+// blankLiterals replaces each byte of the strings and comments in a text with a space.
+func blankLiterals(text string) string {
+	return stringOrComment.ReplaceAllStringFunc(text, func(s string) string { return strings.Repeat(" ", len(s)) })
+}
+
+// maxOperandDepth limits the depth of `is … in` and getTag. The size of the error messages of
+// cedar-go's validator is exponential in it.
+const maxOperandDepth = 5
+
+func hasDeepOperand(tree *ast.Policy) (found bool) {
+	for _, c := range tree.Conditions {
+		ast.Inspect(ast.NewNode(c.Body), func(n ast.IsNode) bool {
+			switch n.(type) {
+			case ast.NodeTypeIsIn, ast.NodeTypeGetTag:
+				found = found || depth(n) > maxOperandDepth
+				return false
+			}
+			return true
+		})
+	}
+	return found
 }
 
 // tooDeep reports whether a text is nested too deeply for the recursive parser, and at which

@@ -244,3 +244,29 @@ func FuzzValidate(f *testing.F) {
 		}
 	})
 }
+
+func TestExpressionsThatExpandAreRejected(t *testing.T) {
+	const chained, deep = "has takes one attribute", "nested too deeply"
+	isIn := func(n int) string {
+		return strings.Repeat("(", n) + "principal" + strings.Repeat(" is Hizo::User in principal || true)", n)
+	}
+	for expression, want := range map[string]string{
+		`context has a`:                          "",
+		`context has a && "x has a.b" == "\""`:   "",
+		"true // who has access.\n":              "",
+		`/* has a.b */ context has "a.b"`:        "",
+		`context has a.b`:                        chained,
+		"(context)has// why\na /**/ .b":          chained,
+		`/* " */ context has a.b /* " */`:        chained,
+		`"//" == "\\" || context has a.b`:        chained,
+		isIn(maxOperandDepth - 1):                "",
+		isIn(maxOperandDepth):                    deep,
+		`context.claims.getTag(!(!(!true)))`:     "",
+		`!context.claims.getTag(!(!(!(!true))))`: deep,
+	} {
+		_, err := parse("p", `permit(principal, action, resource) when { `+expression+` };`)
+		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: %v, want %q", expression, err, want)
+		}
+	}
+}

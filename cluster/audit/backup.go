@@ -173,6 +173,13 @@ func NoteOfLink(origin string, link backup.Link) (Note, error) {
 	return n, nil
 }
 
+// Limits on the signers. They bound memory, because a record adds a signer before any checkpoint
+// has proven it.
+const (
+	maxMembers      = 1000
+	maxMemberDetail = 4 << 10 // bytes
+)
+
 // applyMembership updates the set of signers if r is a membership record.
 func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	if r.Outcome != outcomeOK || r.Detail == detailDuplicate {
@@ -186,8 +193,11 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 		return nil
 	}
 	cluster, node, key, restore, err := parseSigner(r.Action, r.Detail)
-	if err != nil || cluster != s.Cluster {
+	if err != nil || cluster != s.Cluster || len(r.Detail) > maxMemberDetail {
 		return errors.New("a membership record names no valid member")
+	}
+	if len(live) >= maxMembers && r.Action == actionApprove {
+		return fmt.Errorf("the cluster would have more than %d members", maxMembers)
 	}
 	switch r.Action {
 	case actionRemove:

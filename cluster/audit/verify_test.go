@@ -665,3 +665,20 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 		t.Error("one of the two that are left signed, and it verified")
 	}
 }
+
+func TestUnprovenMembersAreBounded(t *testing.T) {
+	n := newNode(t, "a")
+	for _, c := range []struct {
+		prefix string
+		added  int
+		want   string
+	}{{"n", 999, ""}, {"n", 1000, "more than 1000 members"}, {strings.Repeat("n", 4<<10), 1, "no valid member"}} {
+		l := begin(t, n)
+		for i := range c.added {
+			l.member("approve", &node{id: fmt.Sprint(c.prefix, i), pkix: n.pkix})
+		}
+		if _, err := l.verify(); (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%d members named %.10s: %v, want %q", c.added, c.prefix, err, c.want)
+		}
+	}
+}

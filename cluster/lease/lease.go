@@ -247,7 +247,9 @@ func (e *Engine) call(
 	defer release()
 	ctx, cancel := context.WithTimeout(admin.restrict(ctx), e.cfg.CreateTimeout)
 	defer cancel()
-	try := func() error { return target.Recover(role.Target, func() error { return do(ctx, users) }) }
+	try := func() error {
+		return target.Call(ctx, role.Target, role.Server, func(ctx context.Context) error { return do(ctx, users) })
+	}
 	err = try()
 	for errors.Is(err, target.ErrBusy) && cluster.Pause(ctx, mathrand.N(200*time.Millisecond)) {
 		// If the deadline interrupts a repeated call, keep the error that names the cause.

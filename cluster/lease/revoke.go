@@ -339,7 +339,9 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	ctx, cancel := context.WithTimeout(g.admin.restrict(ctx), e.cfg.DropTimeout)
 	defer cancel()
 	drop := func(ctx context.Context, u target.User) error {
-		return target.Recover(g.role.Target, func() error { return g.users.Drop(ctx, u) })
+		return target.Call(ctx, g.role.Target, g.role.Server, func(ctx context.Context) error {
+			return g.users.Drop(ctx, u)
+		})
 	}
 	if g.err != nil { // the administrator's secret was deleted, but the role may have a new one
 		return retryAsOtherAdmins(ctx, t, g.role, l, g.admin, g.err, drop)

@@ -399,7 +399,7 @@ func (t *runner) callWithTimeout(
 		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)
-		err = target.Recover(kind, func() error { return f(ctx) })
+		err = target.Call(ctx, kind, key, f)
 	}()
 	select {
 	case err := <-result:

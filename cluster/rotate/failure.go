@@ -219,7 +219,7 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	defer cancel()
 	before, pause := e.reachable, abandonBackoff
 	e.reachable = 0
-	_ = target.Recover(r.Target, func() error {
+	_ = target.Call(ctx, r.Target, e.key, func(ctx context.Context) error {
 		e.reachable = to.CountReachable(ctx, r.Options.Map())
 		return nil
 	})

@@ -25,8 +25,14 @@ const (
 
 // ProveArchived reads the pruned audit record with sequence number seq from an archive. It returns
 // the record with a verified inclusion proof for the Merkle tree of the given size. It works only
-// on the leader. The error is safe to show to users.
+// on the leader. The error is safe to show to users. Two calls run at a time, and others wait.
 func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
+	select {
+	case e.proving <- struct{}{}:
+		defer func() { <-e.proving }()
+	case <-ctx.Done():
+		return nil, nil, ctx.Err()
+	}
 	e.mu.Lock()
 	workers := slices.Collect(maps.Values(e.workers))
 	e.mu.Unlock()

@@ -63,6 +63,8 @@ type Engine struct {
 
 	readBacks sync.Map // the latest verification result (a readMark) of each archive, by sink name
 
+	proving chan struct{} // semaphore for ProveArchived, which can hold objectBytes in memory
+
 	mu sync.Mutex
 	// each sink's most recently started worker, by sink name; removed when the worker exits
 	workers map[string]*worker
@@ -83,7 +85,10 @@ func New(cfg Config) *Engine {
 		cfg.Dial = outbound.Dial
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	e := &Engine{cfg: cfg, log: log.With("component", "sink"), workers: make(map[string]*worker)}
+	e := &Engine{
+		cfg: cfg, log: log.With("component", "sink"), workers: make(map[string]*worker),
+		proving: make(chan struct{}, 2),
+	}
 	e.registerMetrics(cfg.Metrics)
 	return e
 }

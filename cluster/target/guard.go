@@ -111,7 +111,14 @@ func (a Address) Route() outbound.Route { return outbound.OtherTLS.IfTLS(a.TLS).
 
 // Dial opens a TCP connection to the server, for a protocol other than HTTP. It does not start TLS.
 func (a Address) Dial(ctx context.Context) (net.Conn, error) {
-	return outbound.Dial(ctx, a.Route(), a.String())
+	return a.dial(ctx, a.String())
+}
+
+func (a Address) dial(ctx context.Context, address string) (net.Conn, error) {
+	if err := Reserve(ctx, connectionSize); err != nil {
+		return nil, err
+	}
+	return outbound.Dial(ctx, a.Route(), address)
 }
 
 // DialDatabase is the dial function of a database driver, for one step. The driver may have
@@ -121,11 +128,11 @@ func (a Address) DialDatabase(ctx context.Context, _, address string) (net.Conn,
 	if !outbound.AllowlistOf(ctx).Unrestricted {
 		address = a.String() // the list may allow only the name
 	}
-	conn, err := outbound.Dial(ctx, a.Route(), address)
+	conn, err := a.dial(ctx, address)
 	if err != nil {
 		return nil, err
 	}
-	return outbound.LimitConn(conn, 4<<20), nil
+	return Meter(ctx, outbound.LimitConn(conn, 4<<20), 16), nil
 }
 
 // HTTPError describes a failed request to the given URL, without including any text that the server

@@ -67,13 +67,22 @@ func (o *Options) Choice(name string, choices ...string) string {
 	return text
 }
 
-// List reads a comma-separated option. It returns nil if the option is missing or empty.
+// maxListEntries limits a list, because even the shortest address takes hundreds of bytes.
+const maxListEntries = 1000
+
+// List reads a comma-separated option of up to 1,000 entries. It returns nil if the option is
+// missing or empty.
 func (o *Options) List(name string) []string {
 	text := o.Text(name, "")
 	if text == "" {
 		return nil
 	}
-	return strings.Split(text, ",")
+	list := strings.SplitN(text, ",", maxListEntries+1)
+	if len(list) > maxListEntries {
+		o.Fail("option %s has more than %d entries", name, maxListEntries)
+		return list[:maxListEntries]
+	}
+	return list
 }
 
 // Fail records a problem, which Err reports.

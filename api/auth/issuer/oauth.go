@@ -122,7 +122,7 @@ func (p *Provider) authMethods(e endpoints, c *oauthClient) []string {
 // tries the next client authentication method. If all are rejected, it returns the first error.
 func (p *Provider) post(ctx context.Context, e endpoints, c *oauthClient, to string, form url.Values, out any) error {
 	methods := p.authMethods(e, c)
-	if last, ok := c.accepted.Load(to); ok {
+	if last, ok := c.accepted.Load(to == e.Token); ok {
 		others := slices.DeleteFunc(methods, func(m string) bool { return m == last })
 		methods = append([]string{last.(string)}, others...)
 	}
@@ -134,7 +134,7 @@ func (p *Provider) post(ctx context.Context, e endpoints, c *oauthClient, to str
 			continue
 		}
 		if why, _ := Reason(err); err == nil || why == Pending {
-			c.accepted.Store(to, method)
+			c.accepted.Store(to == e.Token, method)
 		}
 		return err
 	}

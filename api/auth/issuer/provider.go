@@ -56,9 +56,12 @@ type Provider struct {
 
 // oauthClient holds the credentials for one flow.
 type oauthClient struct {
-	id       string
-	secret   secret.Bytes
-	accepted sync.Map // by endpoint URL, the client authentication method that worked last
+	id     string
+	secret secret.Bytes
+	// accepted holds the client authentication method that worked last. The key is true for the
+	// token endpoint, and false for the device endpoint. It is not the URL, which the provider can
+	// change any number of times.
+	accepted sync.Map
 }
 
 // endpoints are the parts of a discovery document that single sign-on needs.

@@ -168,3 +168,17 @@ func TestValuesFromAResponseAreBounded(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestValuesInARequestAreBounded(t *testing.T) {
+	for repeats, ok := range map[int]bool{3: true, 4: false} { // with the other values, 4 are just too many
+		a, requests := respondWith(t, 200, "")
+		a.Config["description"] = strings.Replace(ownDescription, `"{new.password}"`,
+			`"`+strings.Repeat("{new.password}", repeats)+`"`, 1)
+		a.New = targettest.Login("b", strings.Repeat("x", 64<<10))
+		err := httpkey.New(targettest.Loopback).Apply(t.Context(), a)
+		if (len(requests) == 1) != ok || (err == nil) != ok ||
+			!ok && !(errors.Is(err, target.ErrPermanent) && strings.Contains(err.Error(), "placeholders exceed")) {
+			t.Errorf("%d placeholders: %v, %d requests", repeats, err, len(requests))
+		}
+	}
+}

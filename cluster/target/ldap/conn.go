@@ -16,6 +16,9 @@ import (
 // The decoder copies a response once for each level of nesting, and LDAP needs only a few levels.
 func init() { ber.MaxNestingDepth = 32 }
 
+// maxResponses limits the bytes that a server can send on one connection.
+const maxResponses = 256 << 10
+
 // session holds an authenticated connection and the last-read state of the account's LDAP entry.
 type session struct {
 	*call
@@ -48,7 +51,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	case err != nil:
 		return nil, c.Transient(errDown, "%v", err)
 	}
-	conn := outbound.LimitConn(raw, 256<<10)
+	conn := target.Meter(ctx, outbound.LimitConn(raw, maxResponses), 64)
 	if at.TLS != nil && !c.startTLS {
 		secure := tls.Client(conn, at.TLS)
 		if err := secure.HandshakeContext(ctx); err != nil {

@@ -70,9 +70,13 @@ const defaultRounds = 5000
 // salt and digest) and of sha256_password ($5$, salt, $ and digest).
 var sha256CryptFormat = regexp.MustCompile(`(?s)^\$(?:A\$([[:xdigit:]]{3})|5)\$(.{20})\$?(.{43})$`)
 
+// maxCryptPassword is the length in bytes of the longest password that MySQL accepts for these
+// hashes. Hashing a much longer one could take hours, and cannot be canceled.
+const maxCryptPassword = 256
+
 func matchesSHA256Crypt(hash string, password secret.Bytes) bool {
 	parts := sha256CryptFormat.FindStringSubmatch(hash)
-	if parts == nil {
+	if parts == nil || password.Len() > maxCryptPassword {
 		return false
 	}
 	rounds := defaultRounds

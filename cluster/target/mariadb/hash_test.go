@@ -61,3 +61,12 @@ func FuzzRules(f *testing.F) {
 		}
 	})
 }
+
+func TestLongPasswordsAreNotHashed(t *testing.T) {
+	for length, want := range map[int]bool{maxCryptPassword: true, maxCryptPassword + 1: false} {
+		password := secret.Copy([]byte(strings.Repeat("p", length)))
+		if matchesSHA256Crypt(passwordRule(pluginCachingSHA2, password, 0).Auth, password) != want {
+			t.Errorf("%d bytes: want %t", length, want)
+		}
+	}
+}

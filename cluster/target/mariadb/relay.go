@@ -1,11 +1,13 @@
 package mariadb
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/binary"
 	"errors"
 	"io"
 	"net"
@@ -30,6 +32,7 @@ type relay struct {
 
 const (
 	maxPacket      = 1 << 20
+	columnSize     = 48       // bytes that the driver allocates for each announced column
 	maxLoginPacket = 16 << 10 // bounds the RSA key that the driver computes with
 )
 
@@ -109,6 +112,9 @@ func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
 			loggedIn && len(payload) > 0 && (payload[0] == 0xfd || payload[0] == 0xfe && len(payload) > 8) {
 			return errTooLarge
 		}
+		if loggedIn && len(payload) > 2 && payload[0] == 0xfc { // a count of up to 65,535
+			return target.Reserve(ctx, columnSize*int(binary.LittleEndian.Uint16(payload[1:])))
+		}
 		return nil
 	}
 	for {
@@ -139,14 +145,13 @@ func copyPacket(to io.Writer, from io.Reader, check func(sequence byte, payload 
 	if size > maxPacket {
 		return errTooLarge
 	}
-	packet := make([]byte, len(header)+size)
-	payload := packet[copy(packet, header[:]):]
-	_, err := io.ReadFull(from, payload)
+	packet := bytes.NewBuffer(header[:]) // grows only as the payload arrives
+	_, err := io.CopyN(packet, from, int64(size))
 	if err == nil && check != nil {
-		err = check(header[3], payload)
+		err = check(header[3], packet.Bytes()[len(header):])
 	}
 	if err == nil {
-		_, err = to.Write(packet)
+		_, err = to.Write(packet.Bytes())
 	}
 	return err
 }

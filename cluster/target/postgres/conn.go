@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -18,8 +20,9 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// maxMessageBytes limits the size of a message from the server, to bound memory use.
-const maxMessageBytes = 1 << 20
+// maxMessageBytes limits the size of a message from the server. The driver allocates the announced
+// size before the message arrives.
+const maxMessageBytes = 128 << 10
 
 // server is a PostgreSQL server, and the database to connect to.
 type server struct {
@@ -58,7 +61,18 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
 	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
-	c.DialFunc, c.MaxProtocolMessageBodyLen = server.DialDatabase, maxMessageBytes
+	c.MaxProtocolMessageBodyLen = maxMessageBytes
+	// After an error, the driver would connect again in the background to cancel the statement. A
+	// server could make that last 15 s, and keep the session in memory after the call has returned.
+	// The server's own timeouts (see beginWrite) end the statement instead.
+	var loginOver atomic.Bool
+	defer loginOver.Store(true)
+	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if loginOver.Load() {
+			return nil, net.ErrClosed
+		}
+		return server.DialDatabase(ctx, network, address)
+	}
 	if server.Route() != outbound.Direct {
 		c.LookupFunc = outbound.KeepName
 	}
@@ -183,7 +197,8 @@ func markError(err, mark error) error {
 func (p *session) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = p.conn.Close(ctx) // on error, the server still ends the session when the connection drops
+	_ = p.conn.Close(ctx)     // on error, the server still ends the session when the connection drops
+	_ = p.conn.Conn().Close() // after an error, the driver would wait for the server to close it
 }
 
 // exec runs one or more SQL statements, separated by semicolons. They cannot have parameters.
@@ -289,11 +304,9 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	if _, ours := errors.AsType[*target.Error](err); ours {
 		return err
 	}
-	rejected, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok {
+	switch code := sqlState(err); code {
+	case "":
 		return s.NetworkError(ctx, a, err)
-	}
-	switch code := rejected.Code; code {
 	case "42501":
 		return s.Permanent("permission denied: the administrator cannot change %s (SQLSTATE %s): %s", role, code,
 			requiredPrivileges)

@@ -121,7 +121,7 @@ var (
 func (s server) salt(ctx context.Context, role string) (salt scramSalt, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
 	defer cancel()
-	conn, err := s.Dial(ctx)
+	conn, err := s.DialDatabase(ctx, "tcp", s.String())
 	if err != nil {
 		return salt, err
 	}

@@ -23,11 +23,13 @@ import (
 
 // connection is a Redis connection that lasts for one rotation step or lease operation.
 type connection struct {
-	conn   net.Conn
-	in     *bufio.Reader
-	addr   target.Address
-	remote string // server address as IP:PORT
-	stop   func() bool
+	conn    net.Conn
+	in      *bufio.Reader
+	addr    target.Address
+	remote  string // server address as IP:PORT
+	stop    func() bool
+	reserve func(size int) error   // see target.Reserve
+	match   func(line string) bool // set only while the clients method runs; see replyReader.match
 	target.Step
 }
 
@@ -61,7 +63,10 @@ func dial(ctx context.Context, s target.Step, a target.Address) (*connection, er
 		return nil, loginError(ctx, s, a, err, "")
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	return &connection{conn, bufio.NewReader(conn), a, conn.RemoteAddr().String(), stop, s}, nil
+	return &connection{
+		conn: conn, in: bufio.NewReader(conn), addr: a, remote: conn.RemoteAddr().String(), stop: stop, Step: s,
+		reserve: func(size int) error { return target.Reserve(ctx, size) },
+	}, nil
 }
 
 func (r *connection) auth(ctx context.Context, l target.Login) error {
@@ -172,31 +177,26 @@ func hashPassword(password secret.Bytes) string {
 	return hex.EncodeToString(sum[:])
 }
 
+// clients returns up to maxMatches lines of CLIENT LIST that have the attribute, such as "name=x",
+// and for which `also` is true. The whole list can be too long to hold in memory.
+func (r *connection) clients(ctx context.Context, attribute string, also func(line string) bool) ([]string, error) {
+	r.match = func(line string) bool { return also(line) && slices.Contains(strings.Fields(line), attribute) }
+	defer func() { r.match = nil }()
+	return redis.Strings(r.do(ctx, "connections", "CLIENT", "LIST"))
+}
+
 // kill kills the connections with this name, and waits until they are gone.
 func (r *connection) kill(ctx context.Context, name string) error {
 	for {
-		response, err := r.do(ctx, "connections", "CLIENT", "LIST")
-		if err != nil {
+		lines, err := r.clients(ctx, "name="+name, func(line string) bool { return strings.HasPrefix(line, "id=") })
+		if err != nil || len(lines) == 0 {
 			return err
 		}
-		list, _ := redis.String(response, nil)
-		left := 0
-		for line := range strings.Lines(list) {
-			attributes := strings.Fields(line)
-			if !slices.Contains(attributes, "name="+name) {
-				continue
-			}
-			id, ok := strings.CutPrefix(attributes[0], "id=")
-			if !ok {
-				continue
-			}
-			left++
+		for _, line := range lines {
+			id, _, _ := strings.Cut(strings.TrimPrefix(line, "id="), " ")
 			if _, err := r.do(ctx, "connections", "CLIENT", "KILL", "ID", id); err != nil {
 				return err
 			}
-		}
-		if left == 0 {
-			return nil
 		}
 		if err := target.Pause(ctx); err != nil {
 			return r.NetworkError(ctx, r.addr, err)

@@ -2,7 +2,6 @@ package redis
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/gomodule/redigo/redis"
@@ -98,16 +97,13 @@ func (c *call) checkPersistence(ctx context.Context, r *target.Report, s *node) 
 // checkClients warns about replicas and sentinels that log in with the account being rotated. They
 // store the account's password, and would not pick up a new one.
 func checkClients(ctx context.Context, r *target.Report, s *node, name string) {
-	list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST"))
+	lines, err := s.clients(ctx, "user="+name, func(line string) bool {
+		return strings.Contains(line, " flags=S") || strings.Contains(line, " name=sentinel-")
+	})
 	if err != nil {
 		r.Check(err, "the administrator may list connections")
-	}
-	for line := range strings.Lines(list) {
-		if slices.Contains(strings.Fields(line), "user="+name) &&
-			(strings.Contains(line, " flags=S") || strings.Contains(line, " name=sentinel-")) {
-			r.Add(target.Warning,
-				"a replica (masterauth) or a sentinel (auth-pass) logs in at %s as %s, and would keep the old password: give it a user of its own", s.addr, name)
-			return
-		}
+	} else if len(lines) > 0 {
+		r.Add(target.Warning, "a replica (masterauth) or a sentinel (auth-pass) logs in at %s as %s, "+
+			"and would keep the old password: give it a user of its own", s.addr, name)
 	}
 }

@@ -2,6 +2,7 @@ package redis
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -18,10 +19,10 @@ import (
 // limits on each reply. The connection type of redigo has no such limits.
 
 const (
-	maxReply       = 2 << 20  // memory for one reply, in bytes
-	maxClientsList = 32 << 20 // the same for CLIENT LIST, which has a line for each connection
-	elementSize    = 48       // memory that each element of a reply is charged, in bytes
-	maxDepth       = 8        // nesting of arrays
+	maxReply    = 2 << 20 // memory for one reply, in bytes
+	maxMatches  = 1000    // lines that are kept of a reply to CLIENT LIST
+	elementSize = 48      // memory that each element of a reply is charged, in bytes
+	maxDepth    = 8       // nesting of arrays
 )
 
 var errMalformed = errors.New("the reply is malformed")
@@ -35,10 +36,7 @@ func (r *connection) exchange(command string, args ...any) (any, error) {
 		out = fmt.Appendf(out, "$%d\r\n%s\r\n", len(text), text)
 	}
 	defer clear(out) // AUTH has a password
-	reader := replyReader{in: r.in, left: maxReply}
-	if command == "CLIENT" {
-		reader.left = maxClientsList
-	}
+	reader := replyReader{in: r.in, left: maxReply, reserve: r.reserve, match: r.match}
 	var reply any
 	err := r.conn.SetDeadline(time.Now().Add(ioTimeout))
 	if err == nil {
@@ -59,8 +57,12 @@ func (r *connection) exchange(command string, args ...any) (any, error) {
 
 // replyReader reads one reply.
 type replyReader struct {
-	in   *bufio.Reader // its buffer size limits the length of a line
-	left int           // memory that the rest of the reply may take, in bytes
+	in      *bufio.Reader        // its buffer size limits the length of a line
+	left    int                  // memory that the rest of the reply may take, in bytes
+	reserve func(size int) error // see target.Reserve
+	// If match is set, a reply that is a bulk string can have any length. It is returned as the list
+	// of its first matching lines.
+	match func(line string) bool
 }
 
 func (r *replyReader) read(depth int) (any, error) {
@@ -75,6 +77,9 @@ func (r *replyReader) read(depth int) (any, error) {
 	if r.left -= len(line) + elementSize; r.left < 0 {
 		return nil, outbound.ErrTooLarge
 	}
+	if err := r.reserve(elementSize + len(raw) + splitSize(raw)); err != nil {
+		return nil, err
+	}
 	kind, text := line[0], line[1:]
 	n, err := strconv.ParseInt(text, 10, 64)
 	switch {
@@ -88,13 +93,18 @@ func (r *replyReader) read(depth int) (any, error) {
 		return n, nil
 	case n < 0:
 		return nil, nil
+	case kind == '$' && depth == 0 && r.match != nil:
+		return r.readMatches(n)
 	case n > int64(r.left):
 		return nil, outbound.ErrTooLarge
 	case kind == '$':
 		r.left -= int(n)
+		if err := r.reserve(int(n)); err != nil {
+			return nil, err
+		}
 		data := make([]byte, n+2) // the string ends in CR LF
 		_, err := io.ReadFull(r.in, data)
-		return data[:n], err
+		return data[:n], cmp.Or(err, r.reserve(splitSize(data)))
 	}
 	list := []any{}
 	for range n {
@@ -105,4 +115,37 @@ func (r *replyReader) read(depth int) (any, error) {
 		list = append(list, element)
 	}
 	return list, nil
+}
+
+// readMatches reads a bulk string of n bytes, and returns up to maxMatches matching lines. A line
+// of more than 4 KiB counts as several lines.
+func (r *replyReader) readMatches(n int64) (any, error) {
+	list := []any{}
+	for lines := bufio.NewReader(io.LimitReader(r.in, n)); ; {
+		raw, err := lines.ReadSlice('\n')
+		if err != nil && err != io.EOF && !errors.Is(err, bufio.ErrBufferFull) {
+			return nil, err
+		}
+		if line := string(raw); len(list) < maxMatches && r.match(line) {
+			if err := r.reserve(elementSize + len(line)); err != nil {
+				return nil, err
+			}
+			list = append(list, line)
+		}
+		if err == io.EOF {
+			_, err := r.in.Discard(len("\r\n")) // fails if the string was cut off
+			return list, err
+		}
+	}
+}
+
+// splitSize estimates the bytes that callers need to copy a string and to split it into words.
+func splitSize(text []byte) int {
+	size := 2 * len(text)
+	for _, b := range text {
+		if b <= ' ' || b > '~' || b == ',' {
+			size += 32
+		}
+	}
+	return size
 }

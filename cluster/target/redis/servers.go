@@ -149,7 +149,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		for i, err := range errs {
 			if server := servers[i]; server != nil {
 				g.servers, seen[server.remote] = append(g.servers, server), true
-				discovered = slices.Concat(discovered, server.neighbors, server.stored)
+				discovered = append(append(discovered, server.neighbors...), server.stored...)
 			} else if found || len(all) > 1 {
 				err = target.Annotate(err, nil,
 					fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))

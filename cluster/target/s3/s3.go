@@ -68,7 +68,11 @@ func (t rotator) read(config map[string]string) (*call, error) {
 		user: o.Text("username", ""), deleteLost: o.Choice("lost_key", "keep", "delete") == "delete",
 		transport: t.guard.Transport(o.RootCAs(o.Text("ca", "")), o.Text("server_name", "")),
 	}
-	for text := range strings.SplitSeq(o.Text("endpoint", ""), ",") {
+	endpoints := o.List("endpoint")
+	if endpoints == nil {
+		endpoints = []string{""} // origin reports it
+	}
+	for _, text := range endpoints {
 		c.endpoints = append(c.endpoints, origin("endpoint", text))
 	}
 	if config[target.OptionAdmin] != "" && c.user == "" {

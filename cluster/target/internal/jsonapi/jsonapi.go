@@ -23,6 +23,7 @@ import (
 
 const (
 	maxResponseBytes = 1 << 20          // maximum size of a response body
+	elementSize      = 192              // estimated memory of a decoded JSON value, in bytes
 	requestTimeout   = 10 * time.Second // time limit for one request and its response
 )
 
@@ -77,6 +78,10 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	if errors.Is(err, outbound.ErrTooLarge) {
 		return Response{}, h.Permanent("%s responded with more than %d bytes", h.Base.Host, maxResponseBytes)
 	} else if err != nil {
+		return Response{}, h.HTTPError(ctx, h.Base, err)
+	}
+	elements := bytes.Count(text, []byte(",")) + bytes.Count(text, []byte("[")) + bytes.Count(text, []byte("{"))
+	if err := target.Reserve(ctx, 2*len(text)+elements*elementSize); err != nil {
 		return Response{}, h.HTTPError(ctx, h.Base, err)
 	}
 	result := Response{Status: response.StatusCode, Header: response.Header}

@@ -3,7 +3,11 @@ package agent
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // maxEntries is the capacity of a memo cache. When the cache is full, a new entry evicts a random
@@ -15,6 +19,7 @@ const maxEntries = 4096
 type memo[K comparable, V any] struct {
 	mu      sync.Mutex
 	entries map[K]*entry[V]
+	pending atomic.Int32 // RPCs in flight, which outlive their callers and the eviction of their entries
 }
 
 // entry is a cached or in-flight RPC and its response.
@@ -66,8 +71,13 @@ func (m *memo[K, V]) add(key K) *entry[V] {
 }
 
 func (m *memo[K, V]) fill(key K, e *entry[V], fetch func() (V, time.Duration, error)) {
-	var keep time.Duration
-	e.value, keep, e.err = fetch()
+	keep := keepAtLeast
+	if m.pending.Add(1) <= maxEntries {
+		e.value, keep, e.err = fetch()
+	} else {
+		e.err = &client.Error{Reason: hizov1.ReasonOverloaded, Message: "the agent has too many requests in progress"}
+	}
+	m.pending.Add(-1)
 	close(e.ready)
 	timer := time.AfterFunc(keep, e.drop)
 	context.AfterFunc(e.valid, func() {

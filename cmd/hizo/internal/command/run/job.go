@@ -214,14 +214,33 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 // have been replaced, because the command may still print them.
 type maskSet struct {
 	note   func(format string, args ...any)
-	values [][]byte
+	values [][]byte // oldest first
 	made   *mask.Patterns
+}
+
+// maxReplaced limits the bytes of the replaced values that a maskSet keeps. Their patterns take
+// several hundred times as much memory, and a Writer can replace a value any number of times.
+const maxReplaced = 256 << 10
+
+// dropReplaced drops the oldest replaced values until the others fit into maxReplaced.
+func (m *maskSet) dropReplaced(current [][]byte) {
+	for i, size := len(m.values)-1, 0; i >= 0; i-- {
+		if slices.ContainsFunc(current, func(b []byte) bool { return bytes.Equal(b, m.values[i]) }) {
+			continue
+		}
+		if size += len(m.values[i]); size > maxReplaced {
+			clear(m.values[i])
+			m.values = slices.Delete(m.values, i, i+1)
+		}
+	}
 }
 
 func (m *maskSet) with(set *values.Set) *mask.Patterns {
 	grown := m.made == nil
+	var current [][]byte
 	for _, v := range set.WithParts() {
 		b := v.Bytes.Reveal()
+		current = append(current, b)
 		if v.Brokered || slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
 			continue
 		}
@@ -232,6 +251,7 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 		grown = true
 	}
 	if grown {
+		m.dropReplaced(current)
 		// Build a new mask.Patterns instead of modifying the old one, which may still be masking
 		// the previous command's output.
 		m.made = mask.New(m.values...)

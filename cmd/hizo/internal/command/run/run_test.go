@@ -74,6 +74,10 @@ func TestMasksGrow(t *testing.T) {
 	if m.with(set("hunter-one")) != second {
 		t.Error("patterns were made again for nothing")
 	}
+	m.values = append(m.values, make([]byte, maxReplaced-len("hunter-two"))) // another replaced value
+	if got := through(m.with(set("hunter-six")), "hunter-one hunter-two hunter-six"); got != "hunter-one **** ****" {
+		t.Errorf("only the oldest value must be dropped: %q", got)
+	}
 }
 
 func TestVariablesWinInOrder(t *testing.T) {
