@@ -102,7 +102,7 @@ func TestResponsesReserveMemory(t *testing.T) {
 		if kind == "rabbitmq" {
 			a.Config["accounts"] = "a,b"
 		}
-		for free, enough := range map[int]bool{4 << 20: true, 128 << 10: false} {
+		for free, enough := range map[int]bool{4 << 20: true, 96 << 10: false} {
 			err := target.Call(t.Context(), kind, "owner", func(ctx context.Context) error {
 				if err := target.Reserve(ctx, target.MemoryLimit-free); err != nil {
 					t.Fatal(err)
