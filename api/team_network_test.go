@@ -317,7 +317,7 @@ func TestADelegatedVaultNamesAtMost32Servers(t *testing.T) {
 	must(0, n.setRotation(n.lena, "a/db", "postgresql", hosts))
 	n.fails(n.setRotation(n.lena, "a/db", "postgresql", hosts+" verify_at=127.0.0.1:1"),
 		hizov1.ReasonPermissionDenied, "at most 32 servers")
-	n.fails(n.putRole(n.lena, "a/db", "postgresql", "a/admin", hosts+",127.0.0.1:1"),
+	n.fails(n.putRole(n.lena, "a/cache", "redis", "a/admin", hosts+",127.0.0.1:1"),
 		hizov1.ReasonPermissionDenied, "at most 32 servers")
 }
 
