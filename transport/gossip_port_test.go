@@ -33,7 +33,7 @@ func TestGossipPortPassesOneEncryptionVersion(t *testing.T) {
 	for _, packet := range []string{label, label + "\x00", label + "\x02", label + "\x01"} {
 		_, _ = io.WriteString(udp, packet)
 	}
-	if got := <-p.PacketCh(); string(got.Buf) != label+"\x01" {
+	for got := <-p.PacketCh(); string(got.Buf) != label+"\x01"; got = <-p.PacketCh() {
 		t.Errorf("the packet %q has passed", got.Buf)
 	}
 
