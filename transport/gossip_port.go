@@ -20,9 +20,7 @@ const (
 	gossipBytes = 256 << 10
 )
 
-// Each message has a byte with the version of its encryption. memberlist (v0.6.0) does not
-// authenticate that byte, and is not safe against a change of it. So messages with another version
-// than the one that all members send are dropped before memberlist sees them.
+// All members use the same version of memberlist's encryption, so gossipPort accepts only that one.
 const (
 	encryptionVersion = 1
 	streamHeader      = 5 // bytes before the version on a TCP connection: the type and the length

@@ -295,8 +295,7 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 }
 
 var (
-	// chainedHas matches `x has a.b`. cedar-go (v1.9.4) expands it while parsing, and repeats x for
-	// each attribute, so it must be rejected before that.
+	// chainedHas matches the shorthand `x has a.b`, which Hizo's policies do not support.
 	chainedHas = regexp.MustCompile(`(^|[^A-Za-z_])has\s+\w+\s*\.`)
 	// stringOrComment matches the strings and comments that cedar-go's scanner accepts.
 	stringOrComment = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|//[^\n]*|/\*.*?\*/`)
@@ -307,8 +306,7 @@ func blankLiterals(text string) string {
 	return stringOrComment.ReplaceAllStringFunc(text, func(s string) string { return strings.Repeat(" ", len(s)) })
 }
 
-// maxOperandDepth limits the depth of `is … in` and getTag. The size of the error messages of
-// cedar-go's validator is exponential in it.
+// maxOperandDepth is the deepest nesting that is allowed within `is … in` and getTag.
 const maxOperandDepth = 5
 
 func hasDeepOperand(tree *ast.Policy) (found bool) {

@@ -32,6 +32,7 @@ const (
 // stores hashes of the rendered parts instead of their content.
 type liveScreen struct {
 	screen
+	user    string              // empty for a public screen
 	shown   [][sha256.Size]byte // hashes of the parts that were sent to the browser
 	expires int64               // session expiry that was last sent to the browser
 	sent    time.Time
@@ -63,12 +64,13 @@ func (r *request) streamUpdates(s *liveScreen) error {
 	r.ctx, live = gate.WithLiveView(r.ctx, s.template, r.URL.RequestURI())
 	if !s.public {
 		// the first RPC with this context writes the stream's audit record
-		_, err := onOwnStack(func() (any, error) {
+		me, err := onOwnStack(func() (*hizov1.WhoAmIResponse, error) {
 			return hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
 		})
 		if err != nil {
 			return err
 		}
+		s.user = me.GetPrincipal()
 	}
 	for {
 		changed, began := live.Changed(), time.Now()
@@ -115,11 +117,34 @@ func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	return ctx.Err() == nil
 }
 
+// lockUser waits until none of the user's other screens is being rendered. A user with many slow
+// screens thus occupies only one render slot, and cannot stop the updates of other users.
+func (h *handler) lockUser(ctx context.Context, user string) (unlock func(), _ error) {
+	done := make(chan struct{})
+	for {
+		other, busy := h.rendering.LoadOrStore(user, done)
+		if !busy {
+			return func() { h.rendering.Delete(user); close(done) }, nil
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
 // renderChanges renders the screen, and returns the parts that differ from those last sent.
 func (s *liveScreen) renderChanges(r *request) (parts []any, err error) {
 	slots := r.h.renders
 	if s.public {
 		slots = r.h.publicRenders
+	} else {
+		unlock, err := r.h.lockUser(r.ctx, s.user)
+		if err != nil {
+			return nil, err
+		}
+		defer unlock()
 	}
 	select {
 	case slots <- struct{}{}:

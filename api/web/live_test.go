@@ -72,14 +72,19 @@ func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Co
 	s.h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
 	server := s.Server(s.Leader().ID)
 	go func() { _ = server.ServeWeb(l) }()
-	s.User("bob", "SecurityEngineer")
+	s.logIn("bob")
+	return s
+}
+
+// logIn creates a SecurityEngineer, and makes later requests use that user's session.
+func (s *site) logIn(user string) {
+	s.User(user, "SecurityEngineer")
 	login, err := s.browser.PostForm(s.origin+"/login", url.Values{
-		"user": {"bob"}, "password": {apitest.Password}, requestField: {client.NewRequestID()},
+		"user": {user}, "password": {apitest.Password}, requestField: {client.NewRequestID()},
 	})
 	s.check(err)
 	login.Body.Close()
 	s.session = login.Cookies()[0]
-	return s
 }
 
 // ask sends a request as bob. The header arguments are alternating names and values.
@@ -120,6 +125,36 @@ func TestPublicAndPrivateScreensHaveSeparateRenderSlots(t *testing.T) {
 		for range cap(others) {
 			<-others
 		}
+	}
+}
+
+func TestSlowScreensOfOneUserDoNotStopOtherUsers(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, nil)
+	rendering := make(chan struct{}, 2*maxRenders)
+	s.h.screen("/slow", screen{template: "vaults", live: true, load: func(r *request) (page, error) {
+		rendering <- struct{}{}
+		<-r.Context().Done()
+		return page{}, r.Context().Err()
+	}})
+	bob := *s
+	s.logIn("carol")
+	for range cap(rendering) {
+		req, _ := http.NewRequestWithContext(t.Context(), "GET", s.origin+"/slow", nil)
+		req.AddCookie(bob.session)
+		req.Header.Set("Accept", "text/event-stream")
+		go func() {
+			if got, err := bob.browser.Do(req); err == nil {
+				got.Body.Close()
+			}
+		}()
+	}
+	<-rendering
+	for range 5 { // bob's other screens arrive meanwhile
+		s.open("/vaults")(`"tree"`)
+	}
+	if n := len(rendering); n > 0 {
+		t.Errorf("bob holds %d render slots, want 1", 1+n)
 	}
 }
 

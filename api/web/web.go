@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 
 	"google.golang.org/grpc"
 )
@@ -54,6 +55,9 @@ type handler struct {
 	// publicRenders is a separate semaphore for screens that need no login, so that anonymous
 	// visitors cannot delay logged-in users.
 	publicRenders chan struct{}
+	// rendering has an entry for each user who holds or waits for a slot in `renders`. The entry's
+	// channel is closed when the user's render ends.
+	rendering sync.Map
 }
 
 // New returns the handler of the web UI. The handler passes each HTTP request's context to its
