@@ -73,6 +73,7 @@ type Mux struct {
 	// member ID. Each limiter bounds the HSM signatures that the member can trigger by connecting.
 	untrusted sync.Map
 	lastIP    sync.Map // by member ID, the netip.Addr at which the member last authenticated
+	dials     sync.Map // dialKey to *sharedDial
 
 	raft, peers, joiners *acceptQueue
 	forwarding           *acceptQueue // streams on which members forward client connections
@@ -273,8 +274,7 @@ func (m *Mux) serve() {
 // handshake runs the TLS handshake on an accepted connection. It passes the connection to an
 // acceptQueue on success, and closes it on failure.
 func (m *Mux) handshake(conn net.Conn) {
-	deadline := time.Now().Add(m.cfg.HandshakeTimeout)
-	ctx, cancel := context.WithDeadline(m.ctx, deadline)
+	ctx, cancel := context.WithTimeout(m.ctx, m.cfg.HandshakeTimeout)
 	defer cancel()
 	var shown *tls.Certificate
 	conf := m.server.Clone()
@@ -296,7 +296,7 @@ func (m *Mux) handshake(conn net.Conn) {
 		return
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: state.NegotiatedProtocol, registry: &m.streams}
-	if err := m.deliver(ctx, s, shown, deadline); err != nil {
+	if err := m.deliver(s, shown); err != nil {
 		s.abort()
 		m.logRejection(conn, err)
 	}
@@ -304,7 +304,9 @@ func (m *Mux) handshake(conn net.Conn) {
 
 // deliver registers the stream, checks again that the peer is allowed to open it, tells the peer
 // that it was admitted, and queues the stream for Accept.
-func (m *Mux) deliver(ctx context.Context, s *Stream, shown *tls.Certificate, deadline time.Time) error {
+func (m *Mux) deliver(s *Stream, shown *tls.Certificate) error {
+	ctx, cancel := context.WithTimeout(m.ctx, admissionFactor*m.cfg.HandshakeTimeout)
+	defer cancel()
 	queue := m.raft
 	switch s.proto {
 	case protoPeer:
@@ -342,7 +344,7 @@ func (m *Mux) deliver(ctx context.Context, s *Stream, shown *tls.Certificate, de
 	if err != nil {
 		return err
 	}
-	_ = s.SetWriteDeadline(deadline)
+	_ = s.SetWriteDeadline(time.Now().Add(m.cfg.HandshakeTimeout))
 	if _, err := s.Write(first); err != nil {
 		return err
 	}

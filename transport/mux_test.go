@@ -823,9 +823,9 @@ func TestDialWaitsForAdmissionNotForEver(t *testing.T) {
 		}
 	}()
 	dir := &members{}
-	a := listen(t, "a", dir)
+	a := listenWith(t, Config{ID: "a", Signer: newKey(t), Directory: dir, HandshakeTimeout: 75 * time.Millisecond}, dir)
 	dir.put(Peer{ID: "b", Addr: ln.Addr().String(), Key: Fingerprint(&key.PublicKey)})
-	if _, err := a.Raft().Dial("b", 300*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := a.Raft().Dial("b", 0); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v, want DeadlineExceeded", err)
 	}
 	if n := count(a, protoRaft); n != 0 {
