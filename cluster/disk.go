@@ -19,6 +19,7 @@ func (n *Node) diskLoop() {
 	}
 	var tried time.Time
 	for range replica.Every(n.replica.Ctx, replica.DiskCheckInterval) {
+		n.checkVoterDisks()
 		if s := n.replica.Disk.Measure(); !s.Low || !n.Leading() {
 			continue
 		}
@@ -29,6 +30,37 @@ func (n *Node) diskLoop() {
 		tried = time.Now()
 		n.replica.Disk.RejectProposals.Store(err != nil && n.IsLeader())
 	}
+}
+
+// checkVoterDisks updates n.quorumLow and n.quorumFull from the reports of the other voters. A
+// voter without a report counts as having space.
+func (n *Node) checkVoterDisks() {
+	var low, full, spare int
+	if n.IsLeader() {
+		voters := n.replica.Voters()
+		spare = (len(voters) - 1) / 2 // voters that a quorum can do without
+		for _, id := range voters {
+			report := n.membership.Observed(id).Report
+			if report.GetDiskLow() {
+				low++
+			}
+			if report.GetDiskFull() {
+				full++
+			}
+		}
+	}
+	n.quorumLow.Store(low > spare)
+	n.quorumFull.Store(full > spare)
+}
+
+// admit returns ErrDiskFull if a leader must not propose a command, for lack of space on its own
+// disk or on those that a quorum needs. Otherwise a leader with a larger disk would use up the
+// reserve of its followers, and then not even an administrator's request could commit.
+func (n *Node) admit(mayUseReserve func() bool) error {
+	if n.quorumFull.Load() || n.quorumLow.Load() && !mayUseReserve() {
+		return ErrDiskFull
+	}
+	return n.replica.Disk.Admit(mayUseReserve)
 }
 
 // transferForDiskSpace transfers leadership to a voter with enough disk space. It returns an error

@@ -133,13 +133,22 @@ func testDiskFull(t *testing.T) {
 	}
 	w.size.Store(100)
 
-	// When all disks are full, writes are rejected with an explicit error. The large records may
-	// still be flushed, and a node halts if a flush fails, so leave room for that.
+	// When only the leader has space, it keeps the reserve of the last follower for the commands
+	// that can use it. The large records may still be flushed, and a node halts if a flush fails,
+	// so leave room for that.
+	leader := c.Leader()
 	for _, n := range c.Nodes {
-		if n != first {
+		if n != first && n != leader {
 			empty = append(empty, fill(n, 1<<20))
 		}
 	}
+	c.Await("a leader with space rejects records", func() bool { return w.rejected() })
+	if _, err := leader.Term().Propose(t.Context(), &fsm.Tick{}); err != nil || leader.Status().Disk.Low {
+		t.Errorf("a command that can use the reserve: %v; the leader's disk: %+v", err, leader.Status().Disk)
+	}
+
+	// When all disks are full, writes are rejected with an explicit error.
+	empty = append(empty, fill(leader, 1<<20))
 	for _, n := range c.Nodes {
 		c.Await(n.ID+" has measured its disk", func() bool { return n.Status().Disk.Low })
 	}

@@ -66,6 +66,8 @@ type Node struct {
 	closed atomic.Bool
 
 	sealHealth atomic.Pointer[SealHealth] // never nil; written by runSealCheckLoop
+	// whether this node leads, and every quorum includes a follower whose disk is low, or is full
+	quorumLow, quorumFull atomic.Bool
 }
 
 // Open starts a node. A node without state waits for Init or Join. A node with state starts sealed,
@@ -171,7 +173,7 @@ func (n *Node) Initialized() bool { return n.replica.Initialized() }
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
 // DiskFull reports whether this node, as the leader, rejects the requests of jobs with ErrDiskFull.
-func (n *Node) DiskFull() bool { return n.replica.Disk.Admit(func() bool { return false }) != nil }
+func (n *Node) DiskFull() bool { return n.admit(func() bool { return false }) != nil }
 
 // Stalled returns an error if Raft's main loop, the state machine or the proposer has stopped
 // making progress. It never blocks, whereas other methods of a stalled node may.
@@ -206,7 +208,7 @@ func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func(
 	if err := n.checkLevel(cmd); err != nil {
 		return fsm.Result{}, err
 	}
-	if err := n.replica.Disk.Admit(func() bool { return n.store.MayUseReserve(&cmd) }); err != nil && n.IsLeader() {
+	if err := n.admit(func() bool { return n.store.MayUseReserve(&cmd) }); err != nil && n.IsLeader() {
 		return fsm.Result{}, err
 	}
 	if _, correct := cmd.Body.(*fsm.ClockCorrect); correct {

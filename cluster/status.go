@@ -34,6 +34,7 @@ type Status struct {
 
 	Report    *Report // this node's own health
 	Accepting bool    // whether this node leads and accepts records; see Node.Leading
+	DiskFull  bool    // see Node.DiskFull
 }
 
 // MemberStatus is a member in the replicated state, and what this node knows about it.
@@ -59,7 +60,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.replica.Raft.LastIndex(),
 		Disk:      n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
 	}
-	s.Report, s.Accepting = n.report(), n.Leading()
+	s.Report, s.Accepting, s.DiskFull = n.report(), n.Leading(), n.DiskFull()
 	cl, ok := n.store.Cluster()
 	if !ok {
 		return s

@@ -221,7 +221,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonDiskFull: {
 		code: codes.Unavailable,
-		next: "the leader's disk is nearly full, and no other voter has room: an administrator can still log in and free space (docs/operate/outages.md)",
+		next: "the leader's disk is nearly full, or too few voters have space: an administrator can still log in and free space (docs/operate/outages.md)",
 		errs: []error{cluster.ErrDiskFull},
 	},
 	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: see the node's log"},

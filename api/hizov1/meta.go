@@ -90,7 +90,7 @@ const (
 	// an operation on an external server, such as a database, failed
 	ReasonTarget             = "TARGET"
 	ReasonLeadershipTransfer = "LEADERSHIP_TRANSFER" // leadership was not transferred to the requested node
-	// the leader's disk is nearly full, and no other voter has free space
+	// the leader's disk is nearly full, or too few voters have space
 	ReasonDiskFull = "DISK_FULL"
 	ReasonInternal = "INTERNAL"
 )

@@ -203,7 +203,7 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	// On the leader, authorize and audit the call. On a follower, a local check of the token is
 	// enough, because the response describes only this node. That also applies to a leader that may
 	// be unable to commit an audit record, so that it can still say why.
-	if st.Accepting && !st.Sealed && !st.Disk.Low {
+	if st.Accepting && !st.Sealed && !st.Disk.Low && !st.DiskFull {
 		if _, err := s.gate.Do(ctx, &gate.Call{
 			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
 		}); err != nil {

@@ -42,8 +42,8 @@ const (
 	minReserve     = 32 << 20
 )
 
-// ErrDiskFull means that the leader's disk is nearly full. Nothing was proposed.
-var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: an administrator can still log in and free space (docs/operate/outages.md)")
+// ErrDiskFull means that the leader, or a quorum, lacks disk space. Nothing was proposed.
+var ErrDiskFull = errors.New("the leader's disk is nearly full, or too few voters have space: an administrator can still log in and free space (docs/operate/outages.md)")
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
