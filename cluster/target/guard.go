@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/hizo/hizo/transport/outbound"
@@ -57,17 +58,36 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 		return nil
 	}
 	for _, host := range g.Cluster() {
-		addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-		if err != nil {
-			continue // skip a member whose host name does not resolve
-		}
-		for _, m := range addresses {
+		for _, m := range resolveMember(ctx, host, net.DefaultResolver.LookupNetIP) {
 			if m.Unmap() == a {
 				return fmt.Errorf("%w: %s is a member of the cluster", errBlocked, a)
 			}
 		}
 	}
 	return nil
+}
+
+// memberAddrs holds the last IP addresses of each member, by host name.
+var memberAddrs sync.Map
+
+// resolveMember returns the IP addresses of a member's host. If DNS fails or takes over a second,
+// it returns the last known ones, so that a destination that needs no DNS stays reachable.
+func resolveMember(
+	ctx context.Context, host string, lookup func(ctx context.Context, network, host string) ([]netip.Addr, error),
+) []netip.Addr {
+	stored, _ := memberAddrs.Load(host)
+	last, known := stored.([]netip.Addr)
+	if known {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Second)
+		defer cancel()
+	}
+	found, err := lookup(ctx, "ip", host)
+	if err != nil {
+		return last
+	}
+	memberAddrs.Store(host, found)
+	return found
 }
 
 // GuardedDialer returns a dialer that is protected by a Guard. The `allow` and `members` arguments
