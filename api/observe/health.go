@@ -70,6 +70,9 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 	case st.Leader.ID == "":
 		addReason(Leaderless,
 			"no leader is known: a quorum of voters must be up and reachable; a removed node (hizo cluster members) must join again")
+	case st.IsLeader && !st.Accepting:
+		addReason(Leaderless,
+			"this node leads, but commits no requests: if that lasts, check the voters' clocks and seals")
 	case late > maxLag:
 		addReason(Behind,
 			"the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))

@@ -91,7 +91,12 @@ func TestReadinessReasons(t *testing.T) {
 		{"leaderless: late is a matter of course", with(func(s *cluster.Status) {
 			s.Leader.ID = ""
 		}), time.Hour, time.Hour, []string{Leaderless}},
-		{"leader of full disks", with(func(s *cluster.Status) { s.Disk.Low, s.IsLeader = true, true }), 0, 0, nil},
+		{"leader of full disks", with(func(s *cluster.Status) {
+			s.Disk.Low, s.IsLeader, s.Accepting = true, true, true
+		}), 0, 0, nil},
+		{"leader whose clock is not confirmed", with(func(s *cluster.Status) {
+			s.IsLeader = true
+		}), 0, 0, []string{Leaderless}},
 		{"full disk", with(func(s *cluster.Status) { s.Disk.Low = true }), 0, 0, []string{DiskFull}},
 		{"several", with(func(s *cluster.Status) {
 			s.Sealed, s.Disk.Low = true, true
