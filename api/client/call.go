@@ -96,7 +96,7 @@ func (c *Client) attempt(
 	defer cancel()
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
-	withToken, err := k.outgoing(search) // may have to log in first
+	withToken, err := k.outgoing(caller) // may have to log in first, which has its own time limits
 	if err != nil {
 		return false, err
 	}
@@ -108,7 +108,7 @@ func (c *Client) attempt(
 	}
 	defer c.release(n)
 	if !sentOnce(k.method) {
-		defer c.monitorAttempt(ctx, n, giveUp).Stop()
+		defer k.monitorAttempt(ctx, n, giveUp).Stop()
 	}
 	if !overload.IsLongPoll(k.method) {
 		if c.window.Acquire(ctx) != nil {

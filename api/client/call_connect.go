@@ -104,8 +104,8 @@ func (k *call) connTo(addr string, stream bool) (*conn, error) {
 	return k.c.conn(addr, stream)
 }
 
-// noteNewLeader checks whether monitorAttempt canceled the attempt because it found a new leader.
-// If so, it stores that leader's address in k.found.
+// noteNewLeader checks whether monitorAttempt canceled the attempt because it found another node.
+// If so, it stores that node's address in k.found.
 func (k *call) noteNewLeader(ctx context.Context) {
 	if moved, ok := errors.AsType[*movedError](context.Cause(ctx)); ok {
 		k.found = moved.to

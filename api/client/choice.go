@@ -139,22 +139,25 @@ func (c *Client) forgetLeader(addr string) {
 	}
 }
 
-// movedError is the cause with which an attempt is canceled when another node has become the
-// leader.
+// movedError is the cause with which an attempt is canceled in favor of another node.
 type movedError struct{ to string }
 
-func (e *movedError) Error() string { return e.to + " is the leader now" }
+func (e *movedError) Error() string { return e.to + " serves the call instead" }
 
-// monitorAttempt starts searching for a new leader when an attempt becomes slow. If another node
-// has become the leader, the attempt is canceled. This detects a hung leader, whose connections
-// stay open. The search stops when ctx is done.
-func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
+// monitorAttempt starts searching for a replacement when an attempt at node n becomes slow, and
+// cancels the attempt only if it finds one. This detects a hung node, whose connections stay open.
+// The search stops when ctx is done.
+func (k *call) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
+	c, find := k.c, k.c.findOtherLeader
+	if k.affinity != nil {
+		find = c.findOtherNode
+	}
 	return time.AfterFunc(c.cfg.SuspectAfter, func() {
 		pause := time.NewTicker(c.cfg.SuspectAfter)
 		defer pause.Stop()
 		for silent := c.newSilence(c.cfg.SuspectAfter); ctx.Err() == nil; {
 			if !silent.isOwnFault() && ctx.Err() == nil {
-				if other := c.findOtherLeader(ctx, n); other != "" {
+				if other := find(ctx, n); other != "" {
 					giveUp(&movedError{to: other})
 					return
 				}
@@ -187,7 +190,7 @@ func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 		l = &leaderSearch{done: make(chan struct{})}
 		c.leaderSearches[n.addr] = l
 		go func() {
-			l.leader = c.probeForLeader(n)
+			l.leader = c.probeOthers(n, hizov1.HealthLeader)
 			close(l.done)
 			time.AfterFunc(c.cfg.SuspectAfter/2, func() { // until then, further calls get the same result
 				c.mu.Lock()
@@ -205,9 +208,19 @@ func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	}
 }
 
-// probeForLeader asks every node except the slow node n whether it is the leader. A follower may
-// proxy the connection to n, so responses that come from n are ignored.
-func (c *Client) probeForLeader(n *conn) string {
+// findOtherNode returns the address of a ready node if n fails its health check, and otherwise "".
+func (c *Client) findOtherNode(ctx context.Context, n *conn) string {
+	check, cancel := context.WithTimeout(ctx, c.cfg.SuspectAfter)
+	defer cancel()
+	if _, alive := c.checkHealth(check, n.addr, hizov1.HealthLive); alive || ctx.Err() != nil {
+		return ""
+	}
+	return c.probeOthers(n, hizov1.HealthReady)
+}
+
+// probeOthers returns the address of a node other than n that passes a health check, or "". A
+// follower may proxy the connection to n, so responses that come from n are ignored.
+func (c *Client) probeOthers(n *conn, service string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.SuspectAfter)
 	defer cancel()
 	asked := 0
@@ -219,7 +232,7 @@ func (c *Client) probeForLeader(n *conn) string {
 		asked++
 		go func() {
 			said := ""
-			if by, ok := c.checkHealth(ctx, other, hizov1.HealthLeader); ok && !by.same(n) {
+			if by, ok := c.checkHealth(ctx, other, service); ok && !by.same(n) {
 				said = other
 			}
 			select {

@@ -38,7 +38,7 @@ func (c *Client) followOnce(
 	defer cancel()
 	stream, err := c.Rotations().Follow(attempt, req)
 	begun := false
-	for patience := c.cfg.Timeout + time.Second; err == nil; patience = followIdleTimeout {
+	for patience := c.workTimeout + time.Second; err == nil; patience = followIdleTimeout {
 		var state *hizov1.FollowRotationResponse
 		silent := time.AfterFunc(patience, cancel)
 		state, err = stream.Recv()

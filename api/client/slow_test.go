@@ -183,3 +183,74 @@ func TestJobStartTellsASlowNodeFromASilentOne(t *testing.T) {
 		}
 	})
 }
+
+// A watch leaves a node that fails its health check only if another node passes it.
+func TestWatchLeavesOnlyANodeThatIsSlowerThanAnother(t *testing.T) {
+	for name, tt := range map[string]struct {
+		checks   []time.Duration // how long each node takes for a health check
+		attempts int
+	}{
+		"one slow node":        {[]time.Duration{3 * time.Second}, 1},
+		"all nodes are slow":   {[]time.Duration{3 * time.Second, 3 * time.Second}, 1},
+		"only watches wait":    {[]time.Duration{0, 0}, 1},
+		"the first node hangs": {[]time.Duration{time.Minute, 0}, 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ca := newAuthority(t)
+			var nodes []*node
+			var attempts atomic.Int64
+			var first atomic.Pointer[node] // gets checks[0]; the client chooses it at random
+			for range tt.checks {
+				n := newVirtualNode(t, ca, ok)
+				n.watch = func(int) error {
+					first.CompareAndSwap(nil, n)
+					attempts.Add(1)
+					time.Sleep(20 * time.Second) // virtual time
+					return nil
+				}
+				n.health = func(string) bool {
+					if first.Load() == n {
+						time.Sleep(tt.checks[0])
+					} else {
+						time.Sleep(tt.checks[1])
+					}
+					return true
+				}
+				nodes = append(nodes, n)
+			}
+			c := newClient(t, ca, defaultTimeout, nodes...)
+			for _, err := range c.Watch(t.Context(), client.WatchConfig{Prefixes: []string{"ml/"}}) {
+				if err != nil || int(attempts.Load()) != tt.attempts {
+					t.Errorf("%s: after %d attempts: %v", name, attempts.Load(), err)
+				}
+				break
+			}
+			time.Sleep(time.Minute) // let the handlers return
+		})
+	}
+}
+
+// A login that a call needs first, and the first message of a rotation, get as long as any call.
+func TestStepsOfACallAreNotCutShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		slow := newVirtualNode(t, ca, workFor(50*time.Second))
+		slow.anyMethod = true
+		var c *client.Client
+		c = newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.Token = 0, func(ctx context.Context) (string, error) {
+				_, err := c.Auth().Login(ctx, &hizov1.LoginRequest{})
+				return "token", err
+			}
+		}, slow)
+		if err := whoAmI(t, c); err != nil {
+			t.Errorf("a call that logs in first: %v", err)
+		}
+		for _, err := range c.FollowRotation(client.WithToken(t.Context(), "token"), &hizov1.RotationRequest{}) {
+			if err != nil {
+				t.Errorf("following a rotation: %v", err)
+			}
+			break
+		}
+	})
+}

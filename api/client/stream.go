@@ -10,8 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-
-	"github.com/hizo/hizo/api/hizov1"
 )
 
 // NewStream implements grpc.ClientConnInterface for server-streaming calls. It returns a
@@ -155,25 +153,8 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 	}
 	watched, stopMonitor := context.WithCancel(out)
 	s.inner, s.attempt, s.opened, s.stopMonitor = inner, out, time.Now(), stopMonitor
-	s.monitorAttempt(watched, n, giveUp)
+	s.call.monitorAttempt(watched, n, giveUp)
 	return true, nil
-}
-
-// monitorAttempt cancels an attempt that is stuck on a hung node. A call that needs the leader is
-// canceled when a new leader is found. Any other call is canceled when its node fails a health
-// check.
-func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
-	if s.call.affinity == nil {
-		s.c.monitorAttempt(ctx, n, giveUp)
-		return
-	}
-	time.AfterFunc(s.c.cfg.SuspectAfter, func() {
-		check, cancel := context.WithTimeout(ctx, s.c.cfg.SuspectAfter)
-		defer cancel()
-		if _, alive := s.c.checkHealth(check, n.addr, hizov1.HealthLive); !alive && ctx.Err() == nil {
-			giveUp(errors.New("the node hangs"))
-		}
-	})
 }
 
 // recordNode records which node has responded.

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 )
 
@@ -141,10 +142,14 @@ func (p *Provider) post(ctx context.Context, e endpoints, c *oauthClient, to str
 	return first
 }
 
+// requestTimeout limits a request to the provider that cannot continue in the background. It is
+// long, because a request that is canceled may have used up the user's one-time code.
+const requestTimeout = 20 * time.Second
+
 // postOnce sends a form with the client's credentials (RFC 6749, section 2.3.1). It does not follow
 // redirects, because that would send the form a second time.
 func (p *Provider) postOnce(ctx context.Context, c *oauthClient, method, to string, form url.Values, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, loginWait)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	password := string(c.secret.Reveal())
 	basic := base64.StdEncoding.EncodeToString([]byte(url.QueryEscape(c.id) + ":" + url.QueryEscape(password)))

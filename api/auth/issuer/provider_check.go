@@ -100,7 +100,7 @@ func (p *Provider) tryBrowser(ctx context.Context, e endpoints, redirectURL stri
 	if why, _ := Reason(err); why == WrongClient || isTemporary(err) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, loginWait)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.authorizationURL(e, f), nil)
 	if err != nil {

@@ -168,6 +168,9 @@ class Endpoint(ABC):
                     self._keep(connection)
             except _BROKEN as broken:
                 error = self.unreachable(address, str(broken) if isinstance(broken, OSError) else "the response is malformed")
+                if connection and isinstance(broken, TimeoutError):
+                    message = f"{address} did not respond in time: it is overloaded, hangs, or waits for other nodes"
+                    error = Unavailable("TIMEOUT", message, "try again, or allow more time, and run `hizo status`")
         raise error  # outside of the handler, because the error that it caught may hold a part of the response
 
 

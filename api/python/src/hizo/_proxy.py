@@ -1,6 +1,7 @@
 """Connections to the cluster through the forward proxy in HTTPS_PROXY, by the same rules as the hizo command."""
 
 import base64
+import contextlib
 import ipaddress
 import os
 import re
@@ -11,6 +12,7 @@ from ._errors import Invalid
 
 _MAX_RESPONSE = 16 << 10  # bytes
 _LOCAL_NAME = r"(.*\.)?(localhost|\d+|0x[\da-f]*)\.?"
+_last_ips: dict[str, str] = {}  # by host name
 
 
 def _variable(name: str) -> str:
@@ -79,6 +81,19 @@ def _authorization() -> bytes:
     return b"Proxy-Authorization: Basic %s\r\n" % base64.b64encode(login.encode())
 
 
+def _connect_directly(host: str, port: int, timeout: float) -> socket.socket:
+    """Falls back to the host's last IP address while DNS fails. That is safe, because TLS verifies the node."""
+    try:
+        connection = socket.create_connection((host, port), timeout)
+    except socket.gaierror:
+        if host not in _last_ips:
+            raise
+        return socket.create_connection((_last_ips[host], port), timeout)
+    with contextlib.suppress(OSError):  # the handshake reports a connection that has broken already
+        _last_ips[host] = connection.getpeername()[0]
+    return connection
+
+
 def connect(address: str, configured: list[str], timeout: float) -> socket.socket:
     """Returns a TCP connection, or a tunnel (RFC 9110, section 9.3.6). timeout limits each wait, in seconds.
 
@@ -86,7 +101,7 @@ def connect(address: str, configured: list[str], timeout: float) -> socket.socke
     Raises OSError if the server or the proxy fails, and Invalid if HTTPS_PROXY is malformed.
     """
     if is_direct(address) or all(map(is_direct, configured)):
-        return socket.create_connection(_split(address), timeout)
+        return _connect_directly(*_split(address), timeout)
     target = address.encode()
     try:
         with socket.create_connection(_proxy_address(), timeout) as tunnel:

@@ -22,7 +22,7 @@ func (s *Session) QueryNodes(ctx context.Context) ([]NodeStatus, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Timeout = min(cmp.Or(cfg.Timeout, time.Hour), 5*time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 5*time.Second) // a short default, because every node is waited for
 	cfg.Patience = time.Second
 	path, err := s.TokenPath()
 	if err != nil {

@@ -164,6 +164,7 @@ func (t *workloadTokens) accept(login *hizov1.LoginResponse) {
 func (t *workloadTokens) setExpiry(login *hizov1.LoginResponse) {
 	t.expires = time.Unix(login.GetExpiresUnix(), 0)
 	t.renew = t.expires.Add(-max(t.expires.Sub(t.now())/5, 0))
+	t.current.Store(&heldToken{t.token, t.expires})
 }
 
 // reportLogin passes the latest possible expiry of the login to t.report, as soon as that expiry is
@@ -178,11 +179,13 @@ func (t *workloadTokens) reportLogin() {
 // keepAlive refreshes the token before it expires, even if no call needs it. It returns when ctx is
 // done or the token has expired.
 func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
+	t.kept.Store(true)
+	defer t.kept.Store(false)
 	for values.Sleep(ctx, retryLogin) {
 		if !t.loggedIn.Load() { // the job is still starting
 			continue
 		}
-		_, _ = t.get(ctx) // ignore the error: get fails only if the token has expired, which is checked below
+		_, _ = t.getRefreshed(ctx) // it fails only if the token has expired, which is checked below
 		t.mu.Lock()
 		over := !t.now().Before(t.expires)
 		t.mu.Unlock()
@@ -238,7 +241,7 @@ func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, err
 		t.maxExpiry = t.expires.Unix()
 	}
 	t.mu.Unlock()
-	token, err := t.get(ctx)
+	token, err := t.getRefreshed(ctx)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return TokenState{Replaced: token != old, Expires: t.expires, CredentialEnd: time.Unix(t.credentialEnd, 0)}, err

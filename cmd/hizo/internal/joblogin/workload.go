@@ -295,6 +295,9 @@ type workloadTokens struct {
 
 	loggedIn atomic.Bool // whether a token has been obtained; can be read without holding mu
 	rejected atomic.Bool // whether the cluster has rejected a token since the last call to get
+	kept     atomic.Bool // whether keepAlive is running
+	// current is a copy of the token that can be read without holding mu; nil after a rejection.
+	current atomic.Pointer[heldToken]
 
 	mu      sync.Mutex
 	report  func(end time.Time) // tells the user how long the login lasts; may be nil
@@ -306,6 +309,11 @@ type workloadTokens struct {
 	maxExpiry, credentialEnd int64
 }
 
+type heldToken struct {
+	token   string
+	expires time.Time
+}
+
 // queueTimeout is how long a job waits for a busy cluster when many jobs start at once.
 const queueTimeout = 10 * time.Minute
 
@@ -313,9 +321,24 @@ const queueTimeout = 10 * time.Minute
 const retryLogin = 10 * time.Second
 
 // discard makes the next call to get log in again, unless a login is due within retryLogin anyway.
-func (t *workloadTokens) discard() { t.rejected.Store(true) }
+func (t *workloadTokens) discard() {
+	t.rejected.Store(true)
+	t.current.Store(nil)
+}
 
+// get is the client.TokenSource. While keepAlive runs, get does not wait for a refresh unless the
+// token is about to expire, because the platform that issues the job's identity may hang. A login
+// that needs a valid token also revokes that token, so get always waits for such a login.
 func (t *workloadTokens) get(ctx context.Context) (string, error) {
+	if h := t.current.Load(); h != nil && t.kept.Load() && !t.needsValidToken && !t.rejected.Load() &&
+		h.expires.Sub(t.now()) > 2*retryLogin {
+		return h.token, nil
+	}
+	return t.getRefreshed(ctx)
+}
+
+// getRefreshed returns the token, after refreshing it if that is due.
+func (t *workloadTokens) getRefreshed(ctx context.Context) (string, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -42,6 +44,43 @@ func TestWorkloadTokensStayAlive(t *testing.T) {
 			t.Errorf("after %v: %q, %v; want %q", step.after, got, err, step.want)
 		}
 	}
+}
+
+// While the token is valid, no call waits for a platform that hangs. After a rejection, calls wait
+// for a new token.
+func TestCallsDoNotWaitForThePlatform(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var hangs atomic.Bool
+		var logins atomic.Int64
+		tokens := &workloadTokens{now: time.Now, login: func(context.Context) (*hizov1.LoginResponse, error) {
+			if hangs.Load() {
+				time.Sleep(identityTimeout) // virtual time
+				return nil, platformOutage("it hangs")
+			}
+			return &hizov1.LoginResponse{
+				Token: fmt.Sprint("token-", logins.Add(1)), ExpiresUnix: time.Now().Add(time.Hour).Unix(),
+			}, nil
+		}}
+		expect := func(want string) {
+			t.Helper()
+			began := time.Now()
+			if got, err := tokens.get(t.Context()); got != want || time.Since(began) > 0 {
+				t.Fatalf("after %v: %q, %v; want %q", time.Since(began), got, err, want)
+			}
+		}
+		go tokens.keepAlive(t.Context(), t.Errorf)
+		expect("token-1")
+		hangs.Store(true)
+		for range 55 * 60 / 7 {
+			time.Sleep(7 * time.Second)
+			expect("token-1")
+		}
+		hangs.Store(false)
+		time.Sleep(time.Minute)
+		expect("token-2")
+		tokens.discard()
+		expect("token-3")
+	})
 }
 
 // A platform that is down is an outage, which the agent waits through.
