@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -181,4 +182,38 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 
 	must(admin.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "forbid-forbidden"}))
 	c.Await("the consumer that has access again", func() bool { return len(store.Consumers("ml", "forbidden")) == 1 })
+}
+
+// A consumer that loses one of its secrets goes on counting for the others, with any later login.
+func TestHeartbeatsOutliveTheLossOfOneSecret(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "a", "f", "x")
+	c.Put("ml", "b", "f", "x")
+	job, user := c.job("ml/job", "hizo://ml/a#f", "hizo://ml/b#f"), c.User("dana")
+	must(c.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "job", Users: []string{"dana"}}))
+	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/job")
+	for _, as := range []*apitest.Session{job, user} {
+		must(as.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "run", Uses: []*hizov1.ConsumerUse{
+			{Vault: "ml", Path: "a", Version: 1}, {Vault: "ml", Path: "b", Version: 1},
+		}}))
+	}
+	store, user := c.Leader().Store(), c.Login("dana")
+	for _, step := range []struct {
+		unset, reason string
+		left          int // consumers of ml/b
+	}{{"V0", "", 2}, {"V1", hizov1.ReasonPermissionDenied, 0}} {
+		must(c.Engineer.Pipelines().SetVariables(t.Context(),
+			&hizov1.SetVariablesRequest{Vault: "ml", Name: "job", Unset: []string{step.unset}}))
+		for _, as := range []*apitest.Session{job, user} {
+			_, err := as.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "run"})
+			if (err == nil) != (step.reason == "") || err != nil && apitest.Reason(err) != step.reason {
+				t.Errorf("heartbeat of %s without %s: %v", as.Principal, step.unset, err)
+			}
+		}
+		c.Await("the review", func() bool {
+			return len(store.Consumers("ml", "a")) == 0 && len(store.Consumers("ml", "b")) == step.left
+		})
+	}
 }

@@ -90,9 +90,9 @@ func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 		t.Errorf("the conditions are %q, and docs/operate/monitoring.md lists %q", kinds, documented)
 	}
 	for role, topics := range map[string]string{
-		"SecurityEngineer": "cluster node rotation lease pipeline key backup sink checkpoint issuer access",
+		"SecurityEngineer": "cluster node rotation lease pipeline vault key backup sink checkpoint issuer access",
 		"Operator":         "cluster node lease key backup sink checkpoint",
-		"Auditor":          "cluster node rotation lease pipeline key sink checkpoint issuer access denials",
+		"Auditor":          "cluster node rotation lease pipeline vault key sink checkpoint issuer access denials",
 		"PipelineOwner":    "pipeline",
 	} {
 		got, err := c.User(strings.ToLower(role), role).Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})

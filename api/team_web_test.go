@@ -201,7 +201,7 @@ func TestStatusOfATeam(t *testing.T) {
 		"something in another vault that is not shared. "
 	check := func(when string) {
 		for as, want := range map[*apitest.Session]string{
-			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline] [] 0",
+			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline vault] [] 0",
 			owner:  unshared + "[pipeline] [] 0",
 			writer: "[] [] 0",
 		} {

@@ -24,10 +24,19 @@ func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+le
 
 // Reach evaluates a request without assuming when, from where or how its principal logged in. It
 // ignores the request's Time, Addr, Method and Claims.
-func (s *Set) Reach(r Request) (out Reach) {
+func (s *Set) Reach(r Request) Reach { return s.reach(r, func(*rule) bool { return true }) }
+
+// AlwaysForbids reports whether Reach would list a custom statement in Forbids. It evaluates no
+// other statements, so it is much faster.
+func (s *Set) AlwaysForbids(r Request) bool {
+	return len(s.reach(r, func(one *rule) bool { return one.forbid && !one.shipped }).Forbids) > 0
+}
+
+// reach is Reach for the rules that `include` accepts.
+func (s *Set) reach(r Request, include func(*rule) bool) (out Reach) {
 	w := newEvaluation(r)
 	for _, one := range s.byAction[r.Action] {
-		if !w.mayMatch(one) {
+		if !include(one) || !w.mayMatch(one) {
 			continue
 		}
 		always, maybe := &out.Permits, &out.MaybePermits
@@ -49,7 +58,7 @@ func (s *Set) Reach(r Request) (out Reach) {
 		}
 	}
 	for _, q := range r.direct() {
-		other := s.Reach(q)
+		other := s.reach(q, include)
 		out.Forbids, out.MaybeForbids = append(out.Forbids, other.Forbids...), append(out.MaybeForbids,
 			other.MaybeForbids...)
 	}

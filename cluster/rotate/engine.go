@@ -299,6 +299,9 @@ func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
 	ms := r.RetryAt
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
+		if r.Failure == overQuota && t.CheckQuota(t.Store(), r.Vault) == nil {
+			ms = 0 // there is room again, so skip the backoff
+		}
 		if !r.Requested {
 			if r.Paused {
 				return at, false

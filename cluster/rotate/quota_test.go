@@ -76,7 +76,14 @@ func TestRotationsCannotMultiplyTheQuota(t *testing.T) {
 		if r := w.rotation("db"); r.Number != 1 || !strings.Contains(r.Failure, "twice its quota") {
 			t.Fatalf("%+v", r)
 		}
+		w.await("a long backoff", func() bool {
+			return time.Until(time.UnixMilli(w.rotation("db").RetryAt)) > 5*time.Minute
+		})
 		w.must(w.do(&fsm.SecretDestroy{Vault: "ml", Path: "large"}))
+		time.Sleep(61 * time.Second) // virtual time
+		if r := w.rotation("db"); r.Failure != "" {
+			t.Errorf("a minute after the repair: %s", r.Failure)
+		}
 		w.await("the second rotation", func() bool { return len(w.history("db")) == 2 })
 	})
 }

@@ -190,7 +190,7 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	if head.Full() {
 		return errFull()
 	}
-	if err := t.checkQuota(r.Vault); err != nil {
+	if err := t.CheckQuota(t.Store(), r.Vault); err != nil {
 		return err
 	}
 	body := fsm.RotationBegin{
@@ -236,16 +236,19 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	return t.record(ctx, r, ActionStage, detail, &body)
 }
 
-// checkQuota returns a failure if no new attempt can start in a vault. Each attempt adds a version
+// overQuota is the failure of an attempt that Engine.CheckQuota has kept from starting.
+const overQuota = "the vault stores twice its quota of secret bytes: remove old versions with " +
+	"`hizo secret destroy`, or raise the quota with `hizo vault delegate`"
+
+// CheckQuota returns an error if no new attempt can start in a vault. Each attempt adds a version
 // that the quota does not reject. Attempts start until the vault stores twice its quota, so that
 // they continue in a vault that is merely full.
-func (t *runner) checkQuota(vault string) error {
-	d, delegated := t.Store().Delegation(vault)
-	if !delegated || t.Store().Usage(vault).Used[fsm.LimitSecretBytes] < 2*t.maxBytes(d.Quota) {
+func (e *Engine) CheckQuota(store *fsm.Store, vault string) error {
+	d, delegated := store.Delegation(vault)
+	if !delegated || store.Usage(vault).Used[fsm.LimitSecretBytes] < 2*e.maxBytes(d.Quota) {
 		return nil
 	}
-	return &failure{message: "the vault stores twice its quota of secret bytes: remove old versions with " +
-		"`hizo secret destroy`, or raise the quota with `hizo vault delegate`"}
+	return &failure{message: overQuota}
 }
 
 // attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a

@@ -23,19 +23,22 @@ import (
 )
 
 // revocationSetup creates a vault, a workload and a pipeline, all named $N. It stores the value
-// "canary" in every form that a job can get.
+// "canary" in every form that a job can get, also in the vault o$N, which shares it.
 const revocationSetup = `
 hizo vault create $N
 hizo secret put $N/db password=canary access_key_id=id secret_access_key=canary
-hizo secret put $N/old password=canary
-hizo secret put $N/old password=newer
+hizo vault create o$N
+hizo secret put o$N/old password=canary
+hizo secret put o$N/old password=newer
+share() { hizo vault share $1 hizo://o$N/old --with $N; }
+share add
 hizo workload create $N/$N
 hizo pipeline create $N/job --identity $N
 hizo pipeline set $N/job --offline 1h
 hizo upstream put $N/api --kind http --secret $N/db --option url=$UPSTREAM --option tls=disable --option 'allow=GET /**' --option field=password
 grant() { hizo pipeline env set $N/job PW="hizo://$N/db#password" "hizo://$N/db#*" API=hizo-connect://$N/api; }
 grant
-hizo pipeline env set $N/job OLD="hizo://$N/old#password@1" KEY=encrypted
+hizo pipeline env set $N/job OLD="hizo://o$N/old#password@1" KEY=encrypted
 hizo pipeline key $N/job -o key
 printf canary | hizo pipeline encrypt --pipeline $N/job --name KEY --key key >encrypted
 hizo auth issuer put $N --url https://$N.example --keys jwks
@@ -85,7 +88,8 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 			hizo policy put $N -`, "hizo policy delete $N --yes", all, "jwt",
 		},
 		"delete":    {"hizo secret delete $N/db", "hizo secret undelete $N/db --version 1", all, "jwt"},
-		"destroy":   {"hizo secret destroy $N/old --version 1 --yes", "", variables, "jwt"},
+		"destroy":   {"hizo secret destroy o$N/old --version 1 --yes", "", variables, "jwt"},
+		"share":     {"share remove", "share add", variables, "jwt"},
 		"encrypted": {"hizo pipeline revoke-encrypted $N/job - <encrypted", "", variables, "jwt"},
 		"disallow": {
 			"hizo pipeline disallow $N/job user/$N", "hizo pipeline allow $N/job user/$N", "secret-file", "user",
@@ -172,7 +176,7 @@ func startHolders(t *testing.T, c *apitest.Cluster, issuer *issuertest.Issuer, n
 	if how == "user" {
 		run = append(run, "--pipeline", name+"/job")
 	}
-	h.start(append(run, "--env", "KEY="+encrypted, "--env", "OLD=hizo://"+name+"/old#password@1",
+	h.start(append(run, "--env", "KEY="+encrypted, "--env", "OLD=hizo://o"+name+"/old#password@1",
 		"--secret-file", "F=hizo://"+name+"/db#password", "--", "sh", "-c", `printf %s "$F" >path; exec sleep 600`)...)
 	h.holders = map[string]func() bool{"secret-file": func() bool { return h.secretFile() != "" }}
 	if h.awaitStopped(""); how == "user" { // only a workload can run an agent

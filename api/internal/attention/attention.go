@@ -1,4 +1,4 @@
-// Package attention derives the conditions of the cluster and its nodes from a cluster.Status. Its
+// Package attention derives the conditions of the cluster, its nodes and its vaults. Its
 // functions do no I/O. docs/operate/monitoring.md documents the conditions and their thresholds.
 package attention
 

@@ -1,6 +1,7 @@
 package attention
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -70,6 +71,29 @@ func TestConditionsOfNodes(t *testing.T) {
 		}
 		if strings.Join(got, " ") != strings.TrimSpace(test.want) {
 			t.Errorf("got %q, want %q", got, test.want)
+		}
+	}
+}
+
+func TestEveryLimitOfAQuotaIsReported(t *testing.T) {
+	shared := []fsm.Limit{fsm.LimitPipelines, fsm.LimitBindings, fsm.LimitConsumers, fsm.LimitRotationBytes}
+	for l := range fsm.NumLimits {
+		for _, quota := range []uint32{1, 10, 100} {
+			var usage fsm.Usage
+			usage.Used[l] = l.Max(quota) - l.Max(1)/20
+			if items := Quota("a", quota, usage); items != nil {
+				t.Errorf("%s with room: %v", l, items)
+			}
+			usage.Used[l] = l.Max(quota)
+			if strings.HasSuffix(l.String(), "bytes") {
+				usage.Used[l] -= 1000 // less than any object
+			}
+			if items := Quota("a", quota, usage); len(items) != 1 || !strings.Contains(items[0].Text, l.String()) {
+				t.Errorf("%s without room: %v", l, items)
+			}
+			if items := SharedLimits(usage); (items != nil) != (quota == 100 && slices.Contains(shared, l)) {
+				t.Errorf("%s at %d%% of the cluster's limit: %v", l, quota, items)
+			}
 		}
 	}
 }

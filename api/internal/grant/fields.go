@@ -55,6 +55,9 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 // Expand returns one variable reference for each field of a secret. It skips fields that the
 // pipeline already declares as variables. Fields with reserved or invalid names are skipped with a
 // warning, so that write access to the secret is not enough to hijack or break a run.
+//
+// The errors fail every run until a user acts, so their reasons must not count as outages. If they
+// did, an agent would keep serving its earlier values, and miss all later changes of the pipeline.
 func (e *FieldExpander) Expand(
 	all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse,
 ) (refs []Reference, err error) {
@@ -71,10 +74,10 @@ func (e *FieldExpander) Expand(
 			continue
 		}
 		if other, taken := e.expanded[field]; taken {
-			return nil, apierror.Conflict("both %s and %s have the field %s: a SecurityEngineer chooses one with `hizo pipeline env set %s '%s=%s'`", other, ref.Resource, field, e.run.Name, field, ref.Reference)
+			return nil, apierror.Newf(hizov1.ReasonInvalid, "both %s and %s have the field %s: a SecurityEngineer chooses one with `hizo pipeline env set %s '%s=%s'`", other, ref.Resource, field, e.run.Name, field, ref.Reference)
 		}
 		if e.expanded[field] = ref.Resource; len(e.expanded) > fsm.MaxPipelineVariables {
-			return nil, apierror.Newf(hizov1.ReasonLimit,
+			return nil, apierror.Newf(hizov1.ReasonTooLarge,
 				"the references with #* of the pipeline %s give more than %d variables: ask a SecurityEngineer to remove some", e.run.Name, fsm.MaxPipelineVariables)
 		}
 		refs = append(refs, ref)

@@ -113,3 +113,27 @@ func VisiblePipelines(a *gate.Attempt, vault, after string) (iter.Seq2[string, f
 		}
 	}, nil
 }
+
+// HasValue reports whether a secret has a current version that is neither deleted nor destroyed.
+func HasValue(store *fsm.Store, vault, path string) bool {
+	head, _ := store.Secret(vault, path)
+	return slices.ContainsFunc(store.Versions(vault, path), func(v fsm.Version) bool {
+		return v.Number == head.Current && v.Deleted == 0 && v.Stage != fsm.StageDestroyed
+	})
+}
+
+// WhyNoLease returns why a lease role cannot issue a lease now, or "". It does not contact the
+// role's server. Vaults that the role is shared with see the text, so it names no secret.
+func WhyNoLease(store *fsm.Store, vault, role string) string {
+	what := "lease role " + vault + "/" + role
+	r, ok := store.LeaseRole(vault, role)
+	switch _, leases, _ := store.LeaseTerms(r.Revision); {
+	case !ok:
+		return what + " not found: ask a SecurityEngineer for `hizo lease role put`"
+	case !HasValue(store, vault, r.AdminPath):
+		return "the admin secret of " + what + " is missing or deleted: ask a SecurityEngineer to store it"
+	case leases >= r.Limit:
+		return what + " has reached its limit of leases: wait for runs to end, or ask a SecurityEngineer to raise it"
+	}
+	return ""
+}

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/auth/federation"
@@ -13,11 +15,13 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/attention"
+	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -39,6 +43,8 @@ const (
 	burstWindow = 10 * time.Minute
 	// burstRecords is how many recent audit records are searched for bursts of denials.
 	burstRecords = 5000
+
+	queueSample = 16 // how many leases of each revocation queue are searched for a failure
 )
 
 const maxErrorText = 1024 // in bytes
@@ -90,6 +96,10 @@ func (s *survey) checkRotations() error {
 		case r.Overdue(s.Now):
 			s.add(hizov1.RotationOverdue.Failure(name, "The scheduled rotation has not started.", status).
 				Since(r.NextRun))
+		case r.Attempt.State == fsm.RotationIdle:
+			if why := s.whyNoAttempt(&r); why != "" {
+				s.add(hizov1.RotationNotReady.Warning(name, "The next rotation will fail: "+why+".", status))
+			}
 		case r.Attempt.State == fsm.RotationPromoted && r.Wait && graceEnds <= s.Now:
 			if n := len(s.Store.Lagging(r.Vault, r.Path, r.Attempt.Version)); n > 0 {
 				s.add(hizov1.RotationBlocked.Warning(name, fmt.Sprintf(
@@ -107,7 +117,34 @@ func (s *survey) checkRotations() error {
 	return nil
 }
 
+// whyNoAttempt returns why the next attempt of a rotation cannot start, or "". It does not contact
+// the target.
+func (s *survey) whyNoAttempt(r *fsm.Rotation) string {
+	if s.Rotations != nil {
+		if err := s.Rotations.CheckQuota(s.Store, r.Vault); err != nil {
+			return err.Error()
+		}
+	}
+	admin := r.Options.Map()[target.OptionAdmin]
+	if vault, path, _ := strings.Cut(admin, "/"); admin != "" && !grant.HasValue(s.Store, vault, path) {
+		return "the admin secret " + admin + " is missing or deleted"
+	}
+	if head, _ := s.Store.Secret(r.Vault, r.Path); head.Current != 0 && !grant.HasValue(s.Store, r.Vault, r.Path) {
+		return "the secret's current version is deleted"
+	}
+	return ""
+}
+
 func (s *survey) checkLeases() error {
+	for _, queue := range slices.Sorted(maps.Keys(s.Store.LeaseQueues())) {
+		leases, _ := s.Store.LeaseQueue(queue, math.MaxInt64, "", queueSample)
+		if i := slices.IndexFunc(leases, func(l fsm.Lease) bool { return l.Tries > 0 }); i >= 0 {
+			role := leases[i].Vault + "/" + leases[i].Role
+			s.add(hizov1.LeaseRevocationFailing.Failure(role,
+				"The users of revoked leases could not be dropped yet: "+leases[i].LastError,
+				"hizo lease list --role "+role))
+		}
+	}
 	irrevocable, _ := s.Store.IrrevocableLeases("", scanBatch)
 	for _, l := range irrevocable {
 		s.add(hizov1.LeaseIrrevocable.Failure(l.Principal,
@@ -122,14 +159,22 @@ func (s *survey) checkPipelines() error {
 	if len(vaults) == 0 {
 		return errHidden
 	}
+	var failed error
 	for name, p := range gate.InVaults(vaults, "", s.Store.PipelinesAfter) {
-		items := []*attention.Item{s.unreadyPipeline(name, &p)}
-		for _, v := range p.Variables {
-			items = append(items, s.expiringVariable(name, v))
+		if err := s.ctx.Err(); err != nil {
+			return err
 		}
-		s.add(slices.DeleteFunc(items, func(item *attention.Item) bool { return item == nil })...)
+		why, err := s.whyNotReady(name, &p)
+		if failed = cmp.Or(failed, err); why != "" {
+			s.add(hizov1.PipelineNotReady.Failure(name, why, "hizo pipeline check "+name))
+		}
+		for _, v := range p.Variables {
+			if item := s.expiringVariable(name, v); item != nil {
+				s.add(item)
+			}
+		}
 	}
-	return nil
+	return failed
 }
 
 func (s *survey) expiringVariable(pipeline string, v fsm.PipelineVariable) *attention.Item {
@@ -145,6 +190,30 @@ func (s *survey) expiringVariable(pipeline string, v fsm.PipelineVariable) *atte
 	case s.Now >= expires-expiryWarning.Milliseconds():
 		return hizov1.PipelineVariableExpiring.Warning(pipeline,
 			what+" expires at "+request.FormatTime(expires)+". Encrypt it again.", show)
+	}
+	return nil
+}
+
+func (s *survey) checkVaults() error {
+	vaults := s.vaults(policy.ShareList) // the permission with which ListVaults shows the usage
+	if len(vaults) == 0 {
+		return errHidden
+	}
+	var total fsm.Usage
+	for _, v := range s.Store.Vaults() {
+		if !vaults.Has(v.Name) {
+			continue
+		}
+		usage := s.Store.Usage(v.Name)
+		if d, ok := s.Store.Delegation(v.Name); ok {
+			s.add(attention.Quota(v.Name, d.Quota, usage)...)
+		}
+		for l, n := range usage.Used {
+			total.Used[l] += n
+		}
+	}
+	if vaults.Has("") {
+		s.add(attention.SharedLimits(total)...)
 	}
 	return nil
 }

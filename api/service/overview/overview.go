@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/internal/attention"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
 )
 
 const maxItemsPerKind = 20
@@ -30,6 +31,7 @@ var topics = []topic{
 	{"rotation", nil, (*survey).checkRotations},
 	{"lease", []policy.Action{policy.LeaseFailedList}, (*survey).checkLeases},
 	{"pipeline", nil, (*survey).checkPipelines},
+	{"vault", nil, (*survey).checkVaults},
 	{"key", []policy.Action{policy.KeysList, policy.KeysConfirm}, (*survey).checkKeys},
 	{"backup", []policy.Action{policy.BackupList}, (*survey).checkBackups},
 	{"sink", []policy.Action{policy.SinkList}, (*survey).checkSinks},
@@ -52,12 +54,15 @@ type survey struct {
 	ctx    context.Context
 	status cluster.Status
 	items  []*attention.Item
+
+	fields     map[fsm.Ref][]string // field names of the secret versions that were decrypted recently
+	fieldBytes int                  // approximate size of `fields`
 }
 
 func (s *survey) add(items ...*attention.Item) { s.items = append(s.items, items...) }
 
-// GetOverview lists the items that need attention. Its cost does not depend on the number of
-// secrets, and it waits for no other node or server.
+// GetOverview lists the items that need attention. It reads only the secrets that pipelines and
+// rotations use, and waits for no other node or server.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
 	return readVisible(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.Status)},

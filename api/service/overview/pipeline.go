@@ -1,80 +1,195 @@
 package overview
 
 import (
-	"cmp"
+	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/encryptedvar"
+	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/internal/attention"
 	"github.com/hizo/hizo/api/internal/grant"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
 )
 
-// unreadyPipeline returns an item if every run of the pipeline is denied, and otherwise nil. A
-// pipeline that nobody may run yet needs no attention. Unlike `hizo pipeline check`, this decrypts
-// nothing and evaluates no policies, so it misses a missing field and a forbid policy.
-func (s *survey) unreadyPipeline(pipeline string, p *fsm.Pipeline) *attention.Item {
-	runners, check := grant.Runners(s.Store, p), "hizo pipeline check "+pipeline
+// Reasons why a variable fails every run. Each continues the text "the variable NAME".
+var (
+	errNotShared = errors.New("refers to something in another vault that is not shared")
+	errNoValue   = errors.New("has no usable value")
+)
+
+// readiness holds the state of the check of one pipeline. The check must agree with
+// `hizo pipeline check`, which is too slow to run for all pipelines.
+type readiness struct {
+	*survey
+	query    *gate.Attempt // keeps the read set of one pipeline from slowing down the next
+	pipeline *fsm.Pipeline
+	expander *grant.FieldExpander
+	needs    []gate.Subject // the permissions that a run needs
+}
+
+// whyNotReady returns why the runs of a pipeline are denied, or "". A pipeline that nobody may run
+// yet needs no attention.
+func (s *survey) whyNotReady(pipeline string, p *fsm.Pipeline) (string, error) {
+	const denied = "Every run is denied: "
+	runners := grant.Runners(s.Store, p)
 	if len(runners) == 0 {
-		return nil
+		return "", nil
 	}
-	if !slices.ContainsFunc(runners, s.isEnabled) {
-		return hizov1.PipelineNotReady.Failure(pipeline, "Every run is denied: all its identities are disabled.", check)
+	if runners = slices.DeleteFunc(runners, s.isDisabled); len(runners) == 0 {
+		return denied + "all its identities are disabled.", nil
+	}
+	r := &readiness{
+		survey: s, query: s.Query(), pipeline: p,
+		expander: grant.NewFieldExpander(&gate.Run{Pipeline: *p, Name: pipeline}),
 	}
 	for _, v := range p.Variables {
-		references := name.References(v.Reference)
-		if slices.ContainsFunc(references, func(r string) bool { return grant.CheckShared(s.Attempt, r, p.Vault) != nil }) {
-			return hizov1.PipelineNotReady.Failure(pipeline, "Every run is denied: the variable "+
-				grant.DisplayName(v.Name)+" refers to something in another vault that is not shared.", check)
+		if err := r.checkVariable(v); errors.Is(err, errNotShared) || errors.Is(err, errNoValue) {
+			return fmt.Sprintf("%sthe variable %s %v.", denied, grant.DisplayName(v.Name), err), nil
+		} else if err != nil {
+			return "", err
 		}
-		if s.isRevoked(p, v) || slices.ContainsFunc(references, s.isMissing) {
-			return hizov1.PipelineNotReady.Failure(pipeline,
-				"Every run is denied: the variable "+grant.DisplayName(v.Name)+" has no usable value.", check)
+	}
+	if forbidden, err := r.isForbiddenToAll(runners); err != nil {
+		return "", err
+	} else if forbidden {
+		return denied + "a policy forbids one of its variables.", nil
+	}
+	if allowed, _ := s.Store.IDAudiences(p.Vault, p.Name); len(allowed.Audiences) > 0 {
+		if _, _, err := grant.SigningKey(r.query); err != nil {
+			return "Every run with --id-token is denied: " + apierror.From(err).Message + ".", nil
+		}
+	}
+	return "", nil
+}
+
+func (s *survey) isDisabled(principal string) bool {
+	p, _ := name.ParseGrantee(principal)
+	_, enabled, _ := s.Lookup(p) // the error is about tampering, which checkNodes reports
+	return !enabled
+}
+
+// need adds a permission that a run needs.
+func (r *readiness) need(action policy.Action, on policy.Resource) {
+	if !slices.ContainsFunc(r.needs, func(t gate.Subject) bool { return t.Resource == on }) {
+		r.needs = append(r.needs, gate.Subject{Action: action, Resource: on, Granted: true})
+	}
+}
+
+// isForbiddenToAll reports whether a policy forbids each of the principals something that a run
+// needs.
+func (r *readiness) isForbiddenToAll(principals []string) (bool, error) {
+	policies, err := r.query.Policies()
+	if err != nil {
+		return false, err
+	}
+	for _, principal := range principals {
+		p, _ := name.ParseGrantee(principal)
+		if p.Kind == name.KindGroup {
+			return false, nil // the policy may make an exception for a member, and the members are unknown
+		}
+		who, _, err := r.Lookup(p)
+		if err != nil || !slices.ContainsFunc(r.needs, func(t gate.Subject) bool {
+			q, err := r.query.RequestOf(who, r.pipeline.Vault, &t)
+			return err == nil && policies.AlwaysForbids(q)
+		}) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// checkVariable returns errNotShared or errNoValue if a variable fails every run.
+func (r *readiness) checkVariable(v fsm.PipelineVariable) error {
+	if v.Reference == "" {
+		r.need(policy.Open, policy.Pipeline(r.pipeline.Vault, r.pipeline.Name))
+		if r.isRevoked(v) {
+			return errNoValue
+		}
+	}
+	for _, reference := range name.References(v.Reference) {
+		if grant.CheckShared(r.query, reference, r.pipeline.Vault) != nil {
+			return errNotShared
+		}
+		if ok, err := r.isUsable(reference); err != nil {
+			return err
+		} else if !ok {
+			return errNoValue
 		}
 	}
 	return nil
 }
 
-func (s *survey) isEnabled(principal string) bool {
-	p, _ := name.ParseGrantee(principal)
-	_, enabled, _ := s.Lookup(p) // the error is about tampering, which checkNodes reports
-	return enabled
-}
-
 // isRevoked reports whether a stored encrypted variable was revoked, or its key has expired.
-func (s *survey) isRevoked(p *fsm.Pipeline, v fsm.PipelineVariable) bool {
+func (r *readiness) isRevoked(v fsm.PipelineVariable) bool {
 	encrypted, err := encryptedvar.Parse(string(v.Encrypted))
 	if err != nil {
 		return false // the variable has no stored encrypted value
 	}
-	id := encrypted.ID()
+	p, id := r.pipeline, encrypted.ID()
 	key, ok := p.Key(encrypted.KeyID[:])
-	return !ok || key.Until != 0 && s.Now >= key.Until ||
-		s.Store.Index(fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, id[:])) != 0
+	return !ok || key.Until != 0 && r.Now >= key.Until ||
+		r.Store.Index(fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, id[:])) != 0
 }
 
-// isMissing reports whether the lease role, upstream or secret version that a reference names is
-// missing or deleted. It reads the reference's vault, so call grant.CheckShared first.
-func (s *survey) isMissing(reference string) bool {
+// isUsable reports whether a run can get the lease, upstream or field that a reference names. It
+// reads the reference's vault, so call grant.CheckShared first.
+func (r *readiness) isUsable(reference string) (bool, error) {
 	if ref, err := name.ParseLeaseReference(reference); err == nil {
-		_, ok := s.Store.LeaseRole(ref.Vault, ref.Role)
-		return !ok
+		r.need(policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
+		return grant.WhyNoLease(r.Store, ref.Vault, ref.Role) == "", nil
 	}
 	if ref, err := name.ParseConnectReference(reference); err == nil {
-		u, ok := s.Store.Upstream(ref.Vault, ref.Name)
-		return !ok || u.Secret != "" && !s.isReadable(ref.Vault, u.Secret, 0)
+		u, ok := r.Store.Upstream(ref.Vault, ref.Name)
+		r.need(policy.Connect, grant.UpstreamResource(u))
+		return ok && (u.Secret == "" || grant.HasValue(r.Store, u.Vault, u.Secret)) &&
+			(u.LeaseRole == "" || grant.WhyNoLease(r.Store, u.Vault, u.LeaseRole) == ""), nil
 	}
-	ref, err := name.ParseGrant(reference)
-	return err == nil && !s.isReadable(ref.Vault, ref.Path, uint32(ref.Version))
+	parsed, err := name.ParseGrant(reference)
+	if err != nil {
+		return false, err
+	}
+	ref := grant.Reference{Reference: parsed}
+	r.need(policy.Inject, policy.Secret(ref.Vault, ref.Path))
+	fields, err := r.fieldNames(ref.StoredRef())
+	if err != nil || ref.Field != name.AllFields {
+		return slices.Contains(fields, ref.Field), err
+	}
+	empty := make(map[string]secret.Bytes, len(fields))
+	for _, field := range fields {
+		empty[field] = secret.New(nil)
+	}
+	_, conflict := r.expander.Expand(ref, empty, &hizov1.InjectResponse{})
+	return len(fields) > 0 && conflict == nil, nil
 }
 
-// isReadable reports whether a version of a secret has a value. Version 0 is the current one.
-func (s *survey) isReadable(vault, path string, version uint32) bool {
-	head, _ := s.Store.Secret(vault, path)
-	return slices.ContainsFunc(s.Store.Versions(vault, path), func(v fsm.Version) bool {
-		return v.Number == cmp.Or(version, head.Current) && v.Deleted == 0 &&
-			v.Stage != fsm.StagePending && v.Stage != fsm.StageDestroyed
-	})
+// maxFieldBytes limits the memory of survey.fields.
+const maxFieldBytes = 4 << 20
+
+// fieldNames returns the field names of a secret version, or nil if it is missing or deleted.
+func (r *readiness) fieldNames(ref fsm.Ref) ([]string, error) {
+	if fields, ok := r.fields[ref]; ok {
+		return fields, nil
+	}
+	draft, err := r.Query().OpenDraft(ref)
+	if err != nil {
+		switch apierror.From(err).Reason {
+		case hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed:
+			return nil, nil
+		}
+		return nil, err
+	}
+	defer draft.Wipe()
+	if r.fields == nil || r.fieldBytes > maxFieldBytes {
+		r.fields, r.fieldBytes = map[fsm.Ref][]string{}, 0
+	}
+	r.fields[ref] = draft.Fields()
+	for _, field := range r.fields[ref] {
+		r.fieldBytes += 128 + len(field)
+	}
+	return r.fields[ref], nil
 }

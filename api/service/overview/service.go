@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/fsm"
 )
 
 // Node is the part of *cluster.Node that the service uses.
@@ -22,6 +23,11 @@ type Node interface{ Status() cluster.Status }
 // Backups is the part of *scheduler.Scheduler that the service uses.
 type Backups interface{ LastFailure() *scheduler.Failure }
 
+// Rotations is the part of *rotate.Engine that the service uses.
+type Rotations interface {
+	CheckQuota(store *fsm.Store, vault string) error
+}
+
 // Config holds the dependencies of a Service.
 type Config struct {
 	Gate   *gate.Gate
@@ -29,7 +35,8 @@ type Config struct {
 	Node   Node
 
 	Sinks      *sink.Engine
-	Backups    Backups // nil if this node has no backup destination
+	Backups    Backups   // nil if this node has no backup destination
+	Rotations  Rotations // nil if secret rotation is disabled
 	Federation *federation.Federation
 	// ProbeSSO returns why the single sign-on provider is unreachable, or "".
 	ProbeSSO func(gate.View) (string, error)

@@ -214,9 +214,8 @@ func (c *pipelineCheck) checkLease(variable, text string) error {
 		Name: variable, Kind: "lease", Source: text, Verdict: verdictGets,
 		Why: "a new user for each run, if its server is reachable",
 	}
-	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
-		out.Verdict, out.Why = verdictDenied, fmt.Sprintf(
-			"lease role %s not found: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
+	if why := grant.WhyNoLease(c.Store, ref.Vault, ref.Role); why != "" {
+		out.Verdict, out.Why = verdictDenied, why
 	}
 	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
 	return nil
@@ -238,6 +237,9 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 	state, err := u.State(c.Attempt)
 	if out.Version = state.GetVersion(); err != nil {
 		out.Verdict, out.Why = verdictDenied, apierror.From(err).Message
+	} else if u.Stored.LeaseRole != "" && grant.WhyNoLease(c.Store, ref.Vault, u.Stored.LeaseRole) != "" {
+		out.Verdict = verdictDenied
+		out.Why = "the upstream's lease role has no admin secret or has reached its limit: ask a SecurityEngineer"
 	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.Stored.Secret); ok &&
 		rotation.Attempt.State != fsm.RotationIdle {
 		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)

@@ -35,6 +35,8 @@ type Engine interface {
 	Check(kind string, options map[string]string) error
 	// Destinations returns what a rotation needs in its vault's allowlist.
 	Destinations(kind string, options map[string]string) []string
+	// CheckQuota returns an error if a vault's quota keeps its rotations from starting.
+	CheckQuota(store *fsm.Store, vault string) error
 	// Complete returns the options of r, with the target's defaults filled in.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
 	// HoldsOneValue returns the value for r.OneValue.

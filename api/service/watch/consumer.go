@@ -183,7 +183,26 @@ func (s *Service) handleHeartbeat(
 				t.Fallback = policy.Inject
 				subjects = append(subjects, t)
 			}
-			return grant.SetConsumerSubjects(a, subjects)
+			if err := a.SetSubjects(subjects); err != nil {
+				return err
+			}
+			// A consumer that has lost one secret must go on counting for its other secrets.
+			var uses []fsm.Consumer
+			var allowed []gate.Subject
+			for i := range subjects {
+				t, access, err := grant.ConsumerSubject(a, subjects[i])
+				if err != nil {
+					return err
+				}
+				if access && s.gate.Allows(a, t) {
+					uses, allowed = append(uses, have[i]), append(allowed, t)
+				}
+			}
+			if len(uses) == 0 {
+				return grant.SetConsumerSubjects(a, subjects) // which the gate denies
+			}
+			have, a.Subjects = uses, allowed
+			return nil
 		},
 	})
 	if err != nil {

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from types import FrameType
 from typing import TypeVar
 
-from . import Error, Follower, Hold, aio, follow
+from . import Error, Fields, Follower, Hold, aio, follow
 
 T = TypeVar("T")
 Source = str | Follower | aio.Follower
@@ -66,6 +66,7 @@ class Login:
     """The hold of one connection. Only the connection refers to it, so the hold also ends if the connection becomes garbage."""
 
     def __init__(self, hold: Hold) -> None:
+        hold.fields = Fields(hold.fields.name, hold.version, {})  # A closed connection can stay in its pool after a denial.
         self._hold = hold
         self._owner: int | None = os.getpid()
 

@@ -116,7 +116,10 @@ def _following(base: Any, logins: Logins) -> Any:
     def connect(self: Any, *args: Any, **kwargs: Any) -> None:
         def attempt(user: str, password: str) -> None:
             self.username, self.password = user, password
-            getattr(base, method)(self, *args, **kwargs)
+            try:
+                getattr(base, method)(self, *args, **kwargs)
+            finally:
+                self.password = None  # The connection object outlives a denial.
 
         if not self._sock:
             _, self.hizo_login = logins.connect(attempt)
@@ -138,7 +141,10 @@ def _following_async(base: Any, logins: Logins) -> Any:
     async def connect(self: Any, *args: Any, **kwargs: Any) -> None:
         async def attempt(user: str, password: str) -> None:
             self.username, self.password = user, password
-            await getattr(base, method)(self, *args, **kwargs)
+            try:
+                await getattr(base, method)(self, *args, **kwargs)
+            finally:
+                self.password = None  # The connection object outlives a denial.
 
         if not self.is_connected:
             _, self.hizo_login = await logins.connect_async(attempt)

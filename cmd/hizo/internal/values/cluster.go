@@ -2,6 +2,7 @@ package values
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,7 +37,8 @@ type Cluster struct {
 	offline time.Duration
 	fetched bool // whether the cluster has ever returned the values
 	warned  []string
-	stream  *stream // open watches, or nil if nothing is watched
+	sources []string // NAME=SOURCE of the pipeline's variables, as of the last successful Fetch
+	stream  *stream  // open watches, or nil if nothing is watched
 
 	// Only the goroutine that calls the Uses method may access these fields.
 	consumer *client.Consumer
@@ -98,6 +100,9 @@ func withRelogin(cluster *client.Client, call func() error) error {
 	return rejection
 }
 
+// errWithdrawn means that a pipeline has lost a variable since the last successful Fetch.
+var errWithdrawn = errors.New("a variable was removed from the pipeline, and the other values cannot be fetched")
+
 func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 	set := &Set{}
 	ok := false
@@ -136,7 +141,39 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 		}
 	}
 	c.warned = got.Warnings
+	declared := got.Variables[len(request.Encrypted):]
+	sources := c.sourcesOf(declared)
+	if err = c.addWants(ctx, set, got, at); err == nil {
+		err = c.addPipeline(ctx, set, declared)
+	}
+	if err != nil {
+		// The outage of a lease's server or an upstream must not hide that a variable is gone.
+		if slices.ContainsFunc(c.sources, func(s string) bool { return !slices.Contains(sources, s) }) {
+			err = fmt.Errorf("%w: %w", errWithdrawn, err)
+		}
+		return nil, err
+	}
+	if missing := c.missing(got.Missing); len(missing) > 0 {
+		return nil, &MissingError{Pipeline: got.Pipeline, Variables: missing}
+	}
+	ok, c.sources = true, sources
+	return set, nil
+}
+
+// sourcesOf returns NAME=SOURCE for each of a pipeline's variables that the job uses.
+func (c *Cluster) sourcesOf(declared []inject.Variable) (sources []string) {
+	for _, v := range declared {
+		if !c.wanted(v.Name) {
+			sources = append(sources, v.Name+"="+v.Source)
+		}
+	}
+	return sources
+}
+
+// addWants adds the variables that the job defines itself. See Job.request for the `at` argument.
+func (c *Cluster) addWants(ctx context.Context, set *Set, got *inject.Values, at []int) error {
 	for i, w := range c.job.Wants {
+		var err error
 		switch {
 		case w.Ref != nil:
 			v := got.Values[at[i]]
@@ -152,17 +189,10 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 			err = c.lease(ctx, set, w.Name, *w.Lease)
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
-	if err := c.addPipeline(ctx, set, got.Variables[len(request.Encrypted):]); err != nil {
-		return nil, err
-	}
-	if missing := c.missing(got.Missing); len(missing) > 0 {
-		return nil, &MissingError{Pipeline: got.Pipeline, Variables: missing}
-	}
-	ok = true
-	return set, nil
+	return nil
 }
 
 // missing returns the given variable names, except those that the job sets itself.

@@ -162,7 +162,7 @@ const confirmTimeout = 5 * time.Second
 // is so for the errors of client.IsDenial, and if the job no longer matches its pipeline.
 func IsDenial(err error) bool {
 	_, missing := errors.AsType[*MissingError](err)
-	return missing || client.IsDenial(err)
+	return missing || errors.Is(err, errWithdrawn) || client.IsDenial(err)
 }
 
 // Follow fetches the values whenever they may have changed and sends them on the returned channel,

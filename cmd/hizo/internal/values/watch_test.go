@@ -15,6 +15,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/fsm"
@@ -206,4 +207,46 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 			t.Errorf("the watch is %s: the value stays in use", name)
 		}
 	}
+}
+
+// A job must not keep a variable that it has lost, just because it cannot fetch the others.
+func TestFailedFetchDoesNotHideARevocation(t *testing.T) {
+	c, ctx := apitest.StartAny(t, apitest.Options{}), t.Context()
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Vault("ml")
+	c.Put("ml", "a", "A", "x")
+	c.Put("ml", "b", "B", "x")
+	train, pipelines := c.Workload("ml/train", ""), c.Engineer.Pipelines()
+	must(pipelines.CreatePipeline(ctx,
+		&hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	must(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{
+		{Name: "PW", Reference: "hizo://ml/a#A"},
+		{Name: "*", Reference: "hizo://ml/a#*"}, {Name: "*", Reference: "hizo://ml/b#*"},
+	}}))
+	want, err := values.ParseWant("API", "hizo-connect://ml/api")
+	must(nil, err)
+	src := values.NewCluster(values.Job{Pipeline: true, Wants: []values.Want{want}}, train.Client, t.Logf)
+	var outage error
+	src.Broker = func(context.Context, name.ConnectReference) (string, error) { return "address", outage }
+	expect := func(when string, denied bool) {
+		t.Helper()
+		if _, err := src.Fetch(ctx); err == nil || values.IsDenial(err) != denied {
+			t.Errorf("%s: %v", when, err)
+		}
+	}
+	must(src.Fetch(ctx))
+	outage = &client.Error{Reason: hizov1.ReasonTarget, Message: "the database is down"}
+	c.Put("ml", "a", "A", "rotated")
+	expect("with a new version", false)
+	must(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"PW"}}))
+	expect("without a variable", true)
+	outage = nil
+	must(src.Fetch(ctx))
+	c.Put("ml", "b", "A", "x")
+	expect("with two fields of one name", true)
 }
