@@ -138,8 +138,11 @@ func TestOverviewNamesAPipelineThatCannotRun(t *testing.T) {
 		}, func(n string) {
 			must(admin.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + n, Enable: true}))
 		}},
-		{"key-expired", field, func(n string) {
-			must(admin.Pipelines().RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: n}))
+		{"revoked", field, func(n string) {
+			text := p.encrypt(n, "KEY", "x")
+			p.mustSet(n, "KEY="+text)
+			must(admin.Pipelines().RevokeEncryptedVariable(ctx,
+				&hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: n, Encrypted: text}))
 		}, encrypt},
 		{"inject-forbidden", field, forbid("inject"), forbidElsewhere},
 		{"open-forbidden", field, forbid("open"), forbidElsewhere},

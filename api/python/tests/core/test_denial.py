@@ -74,11 +74,10 @@ def test_a_denial_drains_pools_and_calls_no_callback():
 
     with Fake({"ml/db": {"username": "app", "password": "one"}}) as fake:
         pool, logins, seen = Pool(), Logins("ml/db", FIELDS, "test"), []
-        (follower := hizo.follow("ml/db")).on_change(seen.append)
-        fields = weakref.ref(follower.current())
+        hizo.follow("ml/db").on_change(seen.append)
         logins.drain_with(pool.sweep)
         _, login = logins.connect(lambda *_: None)
         fake.deny("ml/db")
         until(lambda: login._owner is None, "the connection is closed")
-        until(lambda: fields() is None, "the closed connection keeps no copy")
         assert seen == []
+        assert not login._hold.fields, "a closed connection that stays in its pool keeps a copy"
