@@ -80,3 +80,4 @@ def test_a_denial_drains_pools_and_calls_no_callback():
         fake.deny("ml/db")
         until(lambda: login._owner is None, "the connection is closed")
         assert seen == []
+        assert not login._hold.fields, "a closed connection that stays in its pool keeps a copy"
