@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -86,17 +87,32 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 				}
 			}
 		}
-		slices.SortStableFunc(found.items, failingFirst)
-		perKind := map[string]int{}
-		for _, item := range found.items {
-			if perKind[item.Kind]++; perKind[item.Kind] > maxItemsPerKind {
-				out.Omitted++
-			} else {
-				out.Items = append(out.Items, item)
-			}
-		}
+		out.Items = selectItems(found.items)
+		out.Omitted = uint32(len(found.items) - len(out.Items))
 		return out
 	})
+}
+
+// selectItems returns at most maxItemsPerKind items of each kind, failures first. The vaults take
+// turns in filling each kind, so that one team's many items cannot hide those of another team.
+func selectItems(items []*attention.Item) []*attention.Item {
+	slices.SortStableFunc(items, failingFirst)
+	position := map[*attention.Item]int{} // among the items of the same kind and vault
+	perVault := map[[2]string]int{}
+	for _, item := range items {
+		vault, _, _ := strings.Cut(item.Name, "/")
+		key := [2]string{item.Kind, vault}
+		position[item] = perVault[key]
+		perVault[key]++
+	}
+	inTurns := slices.Clone(items)
+	slices.SortStableFunc(inTurns, func(a, b *attention.Item) int { return position[a] - position[b] })
+	perKind, omitted := map[string]int{}, map[*attention.Item]bool{}
+	for _, item := range inTurns {
+		perKind[item.Kind]++
+		omitted[item] = perKind[item.Kind] > maxItemsPerKind
+	}
+	return slices.DeleteFunc(slices.Clone(items), func(item *attention.Item) bool { return omitted[item] })
 }
 
 func failingFirst(a, b *attention.Item) int {
