@@ -46,12 +46,15 @@ type Recipient struct {
 	First, Last int64  // cluster times of the first and the last read
 	Until       int64  // cluster time until which the value must stay valid for this recipient; 0 if unknown
 	Requester   string // names the storedRequester of the last read; empty if Until is 0, and in the overflow entry
+	// SharedWith is the reader's vault if it has read through a share and Until is set. Each such
+	// vault has its own overflow entry, so that removing its share cancels all of its expiries.
+	SharedWith string
 }
 
 // RecipientList holds the principals that received a secret between two rotations.
 type RecipientList struct {
 	Since   int64       // reads before this cluster time may be missing; 0 if the list is complete
-	Entries []Recipient // up to MaxRecipients named entries, plus two overflow entries
+	Entries []Recipient // up to MaxRecipients named entries, plus the overflow entries
 }
 
 // Recipients holds the recipients of one secret.
@@ -65,29 +68,36 @@ const prefixRecipients = "recipients/"
 
 func objRecipients(vault, path string) string { return prefixRecipients + vault + "/" + path }
 
-// add records that a principal received a secret version. It clones the list before changing it, so
-// it is safe to call on a shallow copy of a stored object. It returns the changed entry.
-func (r *Recipients) add(principal string, version uint32, at, until int64) *Recipient {
+// add records that a principal received a secret version without declaring an expiry.
+func (r *Recipients) add(principal string, version uint32, at int64) {
+	r.addRead(Recipient{Principal: principal, Version: version, Last: at})
+}
+
+// addRead records one read at the time read.Last. It clones the list before changing it, so it is
+// safe to call on a shallow copy of a stored object. It returns the changed entry.
+func (r *Recipients) addRead(read Recipient) *Recipient {
 	l := &r.Current
-	if version < r.Promoted {
+	if read.Version < r.Promoted {
 		l = &r.Old
 	}
 	l.Entries = slices.Clone(l.Entries)
-	read := Recipient{Principal: principal, Version: version, Count: 1, First: at, Last: at, Until: until}
+	read.Count, read.First = 1, read.Last
 	return l.merge(read, MaxRecipients)
 }
 
 // merge adds reads to their principal's entry, and returns the entry. It uses an overflow entry
 // instead of adding one to a list that has `limit` entries.
 func (l *RecipientList) merge(reads Recipient, limit int) *Recipient {
-	same := func(e Recipient) bool { return e.Principal == reads.Principal && (e.Until == 0) == (reads.Until == 0) }
+	same := func(e Recipient) bool {
+		return e.Principal == reads.Principal && e.SharedWith == reads.SharedWith && (e.Until == 0) == (reads.Until == 0)
+	}
 	i := slices.IndexFunc(l.Entries, same)
 	if i < 0 && len(l.Entries) >= limit {
 		reads.Principal, reads.Requester = "", ""
 		i = slices.IndexFunc(l.Entries, same)
 	}
 	if i < 0 {
-		reads.Principal = strings.Clone(reads.Principal)
+		reads.Principal, reads.SharedWith = strings.Clone(reads.Principal), strings.Clone(reads.SharedWith)
 		l.Entries = append(l.Entries, reads)
 		return &l.Entries[len(l.Entries)-1]
 	}
@@ -120,7 +130,7 @@ func (t *tx) putRecipients(vault, path string, r *Recipients) {
 // consumer never deregistered, so its process may still be using the secret.
 func (r *Recipients) addStale(c Consumer, now int64) {
 	if c.Expires <= now && c.Version != 0 {
-		r.add(c.Principal, c.Version, c.Since, 0)
+		r.add(c.Principal, c.Version, c.Since)
 	}
 }
 
@@ -192,7 +202,11 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 		if ref.Version = out.versions[i]; !noted[ref] {
 			noted[ref] = true
 			r := t.recipients(ref.Vault, ref.Path)
-			if e := r.add(t.cmd.Principal, ref.Version, t.time, until); until != 0 && e.Principal != "" {
+			read := Recipient{Principal: t.cmd.Principal, Version: ref.Version, Last: t.time, Until: until}
+			if until != 0 && b.Requester != nil && b.Requester.vault() != ref.Vault {
+				read.SharedWith = b.Requester.vault()
+			}
+			if e := r.addRead(read); until != 0 && e.Principal != "" {
 				e.Requester = requester
 			}
 			t.putRecipients(ref.Vault, ref.Path, r)
@@ -308,7 +322,8 @@ func (v *verifier) checkRecipients() {
 		}
 		for old, l := range map[bool]RecipientList{false: r.Current, true: r.Old} {
 			for i, e := range l.Entries {
-				if i >= MaxRecipients+2 || e.Count == 0 || e.First > e.Last || (e.Version < r.Promoted) != old {
+				if i >= MaxRecipients && e.Principal != "" || e.Count == 0 || e.First > e.Last ||
+					(e.Version < r.Promoted) != old {
 					v.reportf("%q: entry %d is out of place: %+v", name, i, e)
 				}
 			}

@@ -148,7 +148,8 @@ func TestDeletingARotationShortensTheRecipients(t *testing.T) {
 // A requester is stored once, counts against the reader's vault, expires, and never fails a read.
 func TestRequestersAreBounded(t *testing.T) {
 	w := &rotated{newQuotaFixture(t)}
-	w.ok(w.Put("ml", "other", 1), w.do(&fsm.Delegation{Vault: "a", Quota: 1}))
+	w.ok(w.Put("ml", "other", 1), w.do(&fsm.Delegation{Vault: "a", Quota: 1}),
+		w.do(&fsm.Share{ShareName: fsm.ShareName{Vault: "ml", With: "a", Kind: fsm.ShareVault}}))
 	giver := w.s.Usage("ml")
 	read := func(addr string) {
 		r := &fsm.Requester{Login: fsm.Token{Principal: "workload/a/w"}, Addr: addr}
@@ -174,5 +175,62 @@ func TestRequestersAreBounded(t *testing.T) {
 	w.later((fsm.MaxLifetime + fsm.LifetimeMargin).Milliseconds())
 	if used() != 0 {
 		t.Errorf("%d requesters have not expired", used())
+	}
+}
+
+// Removing a share cancels every expiry that the receiving vault has declared, and no other.
+func TestFormerRecipientsDelayNoRotation(t *testing.T) {
+	for name, tt := range map[string]struct {
+		rotates, full bool
+		readers       int
+	}{
+		"one reader":               {rotates: true, readers: 1},
+		"no room for a requester":  {rotates: true, full: true, readers: 1},
+		"overflow":                 {rotates: true, readers: fsm.MaxRecipients + 2},
+		"overflow before rotating": {readers: 6},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := &rotated{newQuotaFixture(t)}
+			share := fsm.ShareName{Vault: "ml", With: "a", Kind: fsm.ShareSecret, Name: "db"}
+			w.ok(w.do(&fsm.Delegation{Vault: "a", Quota: 1}), w.do(&fsm.Share{ShareName: share}))
+			// read returns the time until which a rotation must wait for this read.
+			read := func(principal, pipeline string, lifetime int64) int64 {
+				r := &fsm.Requester{Login: fsm.Token{Principal: principal}, Pipeline: pipeline}
+				got := w.want(fsm.CodeOK, w.deliver(principal, fsm.Delivery{Lifetime: lifetime, Requester: r}, currentDB))
+				return got.Time + lifetime + fsm.LifetimeMargin.Milliseconds()
+			}
+			check := func(want int64) {
+				t.Helper()
+				review := &fsm.AccessReview{}
+				for h, requester := range w.s.Holds() {
+					if requester == nil {
+						review.Holds = append(review.Holds, h)
+					}
+				}
+				w.ok(w.do(review))
+				if got := w.s.PromisedUntil(new(w.rotation())); got != want {
+					t.Errorf("promised until %d, want %d", got, want)
+				}
+			}
+			if tt.rotates {
+				w.schedule()
+			}
+			var used int64
+			if tt.full {
+				used = fsm.LimitLogins.Max(1)
+			}
+			w.addUsage("a", fsm.LimitLogins, used)
+			hour := fsm.MaxLifetime.Milliseconds()
+			for i := range tt.readers {
+				read(fmt.Sprint("workload/a/w", i), "", hour)
+			}
+			foreign, own := read("user/uma", "a/p", hour), read("user/uma", "ml/p", hour/2)
+			w.addUsage("a", fsm.LimitLogins, -used)
+			w.schedule()
+			w.toPromoted()
+			check(foreign)
+			w.ok(w.do(&fsm.ShareRemove{ShareName: share}))
+			check(own)
+		})
 	}
 }

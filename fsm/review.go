@@ -66,7 +66,7 @@ func (r *Requester) vault() string {
 
 // putRequester stores a Requester, and returns the value for Recipient.Requester. So that it never
 // makes a read or a login fail, it adds none once the reader's vault has used half of its logins.
-// It then returns "", and the read's expiry holds even if the reader loses access.
+// It then returns "", and only the removal of a share can cancel the read's expiry.
 func (t *tx) putRequester(r *Requester) string {
 	if r == nil {
 		return ""
@@ -108,8 +108,9 @@ type ConsumerReview struct {
 
 // Hold identifies a Recipient that has declared an expiry.
 type Hold struct {
-	Vault, Path, Principal string
-	Last                   int64 // Recipient.Last
+	Vault, Path           string
+	Principal, SharedWith string // as in Recipient
+	Last                  int64  // Recipient.Last
 }
 
 // Registration is a consumer with the result of its last review.
@@ -133,18 +134,27 @@ func (s *Store) Registrations() iter.Seq[Registration] {
 	}
 }
 
-// Holds yields the recipients whose declared expiry can still delay a rotation.
+// Holds yields the recipients whose declared expiry can still delay a rotation. The Requester is
+// nil if the recipient has read through a share that no longer exists. Other recipients are omitted
+// if they have no stored Requester.
 func (s *Store) Holds() iter.Seq2[Hold, *Requester] {
 	return func(yield func(Hold, *Requester) bool) {
 		now := s.Time()
 		for secret, r := range listAfter[Recipients](s, prefixRecipients, "") {
 			vault, path, _ := strings.Cut(secret, "/")
 			for _, e := range slices.Concat(r.Old.Entries, r.Current.Entries) {
-				if e.Requester == "" || e.Until+millis(LifetimeMargin) <= now {
+				if e.Until == 0 || e.Until+millis(LifetimeMargin) <= now {
 					continue
 				}
-				of, ok := read[storedRequester](s, prefixRequester+e.Requester)
-				if ok && !yield(Hold{vault, path, e.Principal, e.Last}, &of.Requester) {
+				var requester *Requester
+				if e.SharedWith == "" || s.sharesSecret(vault, path, e.SharedWith) {
+					of, ok := read[storedRequester](s, prefixRequester+e.Requester)
+					if !ok {
+						continue
+					}
+					requester = &of.Requester
+				}
+				if !yield(Hold{vault, path, e.Principal, e.SharedWith, e.Last}, requester) {
 					return
 				}
 			}
@@ -178,7 +188,7 @@ func (t *tx) reviewConsumer(r *ConsumerReview) {
 			t.del(objUsing(u, have))
 			if u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
 				list := t.recipients(u.Vault, u.Path)
-				list.add(have.Principal, u.Version, u.Since, 0)
+				list.add(have.Principal, u.Version, u.Since)
 				t.put(objRecipients(u.Vault, u.Path), list)
 			}
 		case !denied && have.Denied[i]:
@@ -199,14 +209,14 @@ func (t *tx) cancelHold(h Hold) {
 	r := t.recipients(h.Vault, h.Path)
 	for _, l := range []*RecipientList{&r.Old, &r.Current} {
 		i := slices.IndexFunc(l.Entries, func(e Recipient) bool {
-			return e.Principal == h.Principal && e.Last == h.Last && e.Until != 0
+			return e.Principal == h.Principal && e.SharedWith == h.SharedWith && e.Last == h.Last && e.Until != 0
 		})
 		if i < 0 {
 			continue
 		}
 		e := l.Entries[i]
 		l.Entries = slices.Delete(slices.Clone(l.Entries), i, i+1)
-		r.add(e.Principal, e.Version, e.Last, 0)
+		r.add(e.Principal, e.Version, e.Last)
 		t.put(objRecipients(h.Vault, h.Path), new(*r))
 		t.touchMark(ObjRotations) // wakes a rotation that sleeps until the expiry
 	}

@@ -81,12 +81,27 @@ func (s *Store) SharesGiven(vault string) iter.Seq2[string, Share] {
 
 // SharesReceived returns the shares that other vaults give to a vault. The result comes from an
 // index without a MAC, so it must not authorize anything.
-func (s *Store) SharesReceived(with string) (list []ShareName) {
-	for _, key := range s.suffixes(prefixSharedWith + with + "/") {
-		part := strings.SplitN(key, "/", 3)
+func (s *Store) SharesReceived(with string) []ShareName { return s.indexedShares(with, "") }
+
+// SharesBetween is like SharesReceived, but returns only the shares that one vault gives.
+func (s *Store) SharesBetween(vault, with string) []ShareName {
+	return s.indexedShares(with, vault+"/")
+}
+
+func (s *Store) indexedShares(with, prefix string) (list []ShareName) {
+	for _, key := range s.suffixes(prefixSharedWith + with + "/" + prefix) {
+		part := strings.SplitN(prefix+key, "/", 3)
 		list = append(list, ShareName{Vault: part[0], With: with, Kind: part[1], Name: part[2]})
 	}
 	return list
+}
+
+// sharesSecret reports whether a share covers a secret. It verifies no MAC, so it must not authorize
+// anything.
+func (s *Store) sharesSecret(vault, path, with string) bool {
+	_, whole := s.Share(ShareName{Vault: vault, With: with, Kind: ShareVault})
+	_, single := s.Share(ShareName{Vault: vault, With: with, Kind: ShareSecret, Name: path})
+	return whole || single
 }
 
 func (b *Share) apply(t *tx) outcome {

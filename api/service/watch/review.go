@@ -103,8 +103,9 @@ type reviewer struct {
 }
 
 // attempt is like Gate.AttemptOf, but reuses an attempt for the many consumers of one principal.
+// It returns nil for a nil Requester.
 func (r *reviewer) attempt(of *fsm.Requester) (*gate.Attempt, error) {
-	if r.store.LoginRevoked(of) {
+	if of == nil || r.store.LoginRevoked(of) {
 		return nil, nil
 	}
 	if of.Login.Principal != r.principal || r.attempts == nil {
