@@ -86,7 +86,7 @@ var removingActions = []policy.Action{
 	policy.Delete, policy.Destroy, policy.ShareRemove, policy.RoleRevoke, policy.TokenRevoke, policy.UserDisable,
 	policy.BindingDelete, policy.PipelineDelete, policy.PipelineGrant, policy.PipelineSet, policy.PipelineRotateKey,
 	policy.PipelineRevokeEncrypted, policy.LeaseRoleDelete, policy.LeaseRevoke, policy.RotationDelete,
-	policy.RotationPause, policy.UpstreamDelete,
+	policy.RotationPause, policy.RotationRun, policy.UpstreamDelete,
 }
 
 // chargeVault determines the account of an attempt that has been decided, and counts the attempt

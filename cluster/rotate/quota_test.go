@@ -54,7 +54,7 @@ func TestQuotaOfWorkers(t *testing.T) {
 }
 
 // Rotations continue in a full vault. At twice the quota, a running attempt still finishes, but the
-// next one waits until there is room.
+// next scheduled one waits until there is room. A requested attempt always runs, at a limited rate.
 func TestRotationsCannotMultiplyTheQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFixture(t)
@@ -71,12 +71,19 @@ func TestRotationsCannotMultiplyTheQuota(t *testing.T) {
 		w.await("a new value", func() bool { return w.rotation("db").Attempt.State == fsm.RotationPromoted })
 		w.put("large", "password", strings.Repeat("x", quota))
 		w.await("the first rotation", func() bool { return len(w.history("db")) == 1 })
-		w.must(w.do(run))
+		w.set("db", "account", func(r *fsm.Rotation) { r.NextRun = time.Now().UnixMilli() })
 		w.await("an attempt", func() bool { return w.rotation("db").Tries > 0 || len(w.history("db")) > 1 })
 		if r := w.rotation("db"); r.Number != 1 || !strings.Contains(r.Failure, "twice its quota") {
 			t.Fatalf("%+v", r)
 		}
+		w.must(w.do(run))
+		w.await("the requested rotation", func() bool { return len(w.history("db")) == 2 })
+		if h := w.history("db")[1]; h.State != fsm.RotationRetired || h.Promoted-h.Started < 125 {
+			t.Errorf("%+v", h)
+		}
+		w.set("db", "account", func(r *fsm.Rotation) { r.NextRun = time.Now().UnixMilli() })
+		w.await("another attempt", func() bool { return w.rotation("db").Tries > 0 })
 		w.must(w.do(&fsm.SecretDestroy{Vault: "ml", Path: "large"}))
-		w.await("the second rotation", func() bool { return len(w.history("db")) == 2 })
+		w.await("the scheduled rotation", func() bool { return len(w.history("db")) == 3 })
 	})
 }

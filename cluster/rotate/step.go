@@ -190,8 +190,10 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	if head.Full() {
 		return errFull()
 	}
-	if err := t.checkQuota(r.Vault); err != nil {
-		return err
+	overQuota := t.storesTwiceItsQuota(r.Vault)
+	if overQuota && !r.Requested {
+		return &failure{message: "the vault stores twice its quota of secret bytes: remove old versions with " +
+			"`hizo secret destroy`, raise the quota with `hizo vault delegate`, or rotate now with `hizo rotation run`"}
 	}
 	body := fsm.RotationBegin{
 		Vault: r.Vault, Path: r.Path, ID: t.attemptID(), Version: max(head.Next, 1), Old: head.Current,
@@ -233,19 +235,31 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	if r.Reset {
 		detail = "reset: the current value was not verified"
 	}
-	return t.record(ctx, r, ActionStage, detail, &body)
+	if err := t.record(ctx, r, ActionStage, detail, &body); err != nil || !overQuota {
+		return err
+	}
+	// Block one of the vault's workers, so that requested rotations cannot fill the disk quickly.
+	size := 0
+	for field, b := range value {
+		size += len(field) + b.Len()
+	}
+	select {
+	case <-time.After(time.Duration(max(size, 1<<10)) * time.Second / overQuotaRate):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
-// checkQuota returns a failure if no new attempt can start in a vault. Each attempt adds a version
-// that the quota does not reject. Attempts start until the vault stores twice its quota, so that
-// they continue in a vault that is merely full.
-func (t *runner) checkQuota(vault string) error {
+// overQuotaRate is how many bytes per second one worker adds to a vault that stores twice its quota.
+// It delays a password by 125 ms, and the largest value by 64 s.
+const overQuotaRate = 8 << 10
+
+// storesTwiceItsQuota reports whether scheduled attempts must stop in a vault. Each attempt adds a
+// version that the quota does not reject, so that rotations continue in a vault that is merely full.
+func (t *runner) storesTwiceItsQuota(vault string) bool {
 	d, delegated := t.Store().Delegation(vault)
-	if !delegated || t.Store().Usage(vault).Used[fsm.LimitSecretBytes] < 2*t.maxBytes(d.Quota) {
-		return nil
-	}
-	return &failure{message: "the vault stores twice its quota of secret bytes: remove old versions with " +
-		"`hizo secret destroy`, or raise the quota with `hizo vault delegate`"}
+	return delegated && t.Store().Usage(vault).Used[fsm.LimitSecretBytes] >= 2*t.maxBytes(d.Quota)
 }
 
 // attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a
