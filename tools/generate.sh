@@ -48,6 +48,12 @@ for root in "${roots[@]}"; do
   done < <({ (cd "$out" && find . \( -name '*.pb.go' -o -name openapi.json \) -type f -printf '%P\n') &&
     (cd "$root" && find . -name '*.pb.go' -type f -printf '%P\n'); } | LC_ALL=C sort -u)
 done
+# Every RPC must declare its scope in the table that the isolation tests send.
+for method in $(sed -n 's|.*_FullMethodName *= "/hizo\.v1\.\(.*\)"$|\1|p' "$top"/api/hizov1/*_grpc.pb.go); do
+  grep -qF "{method: \"$method\"" api/isolation/table_test.go && continue
+  echo "generate: the method $method has no scope: add it to api/isolation/table_test.go" >&2
+  exit 1
+done
 if [ $stale -ne 0 ]; then
   echo "generate: generated code is out of date: run make generate and commit the result" >&2
   exit 1

@@ -37,7 +37,7 @@ func TestOnDemand(t *testing.T) {
 	}{
 		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"many", testManyProcesses},
 		{"fleet", testFleet},
-		{"dead", testDead}, {"aws", testAWS}, {"stuck", testStuck},
+		{"dead", testDead}, {"aws", testAWS}, {"stuck", testStuck}, {"teams", testTeams},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.test(newSite(t, c, tt.name)) })
 	}
