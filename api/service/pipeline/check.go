@@ -173,7 +173,9 @@ func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
 		}
 		if err := grant.CheckShared(c.Attempt, text, c.run.Pipeline.Vault); gate.IsDenial(err) {
 			c.out.Variables = append(c.out.Variables, &checkedVariable{
-				Name: v.Name, Kind: kind, Source: text, Verdict: verdictDenied, Why: err.Error(),
+				Name: v.Name, Kind: kind, Source: text, Verdict: verdictDenied,
+				Why: fmt.Sprintf("%v, or remove the variable with `hizo pipeline env unset %s %s`",
+					err, c.run.Name, v.Name),
 			})
 		} else if err != nil {
 			return err

@@ -129,6 +129,8 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 			audit.OutcomeText(uint8(rec.Outcome))
 	case rec.Decision != fsm.Denied:
 		run.Why = what
+	case slices.Contains(rec.Policies, policy.VaultBoundary):
+		run.Why = "at that time its vault did not share it with " + c.run.Pipeline.Vault
 	case len(forbids) > 0:
 		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) +
 			" forbade it: a SecurityEngineer can change that"

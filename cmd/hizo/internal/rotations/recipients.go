@@ -15,7 +15,7 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 		t.Add("recipient", recipientText(e, e.GetOld()))
 	}
 	if since := r.GetRecipientsSinceUnix(); since != 0 {
-		t.Add("not listed", fmt.Sprintf("recipients before %s: see `hizo audit search --resource %s/%s`",
+		t.Add("not listed", fmt.Sprintf("recipients before %s: see `hizo audit who %s/%s`",
 			cli.FormatTime(since), r.GetVault(), r.GetPath()))
 	}
 }

@@ -108,7 +108,7 @@ func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) erro
 		}
 	}
 	return &cli.RotationFailedError{
-		Text: fmt.Sprintf("the history no longer says how rotation %d ended: see `hizo audit search --resource %s`",
-			attempt, c.Secret),
+		Text: fmt.Sprintf("the history no longer says how rotation %d ended: ask an Auditor for "+
+			"`hizo audit search --resource %s`", attempt, c.Secret),
 	}
 }
