@@ -92,7 +92,7 @@ func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 	for role, topics := range map[string]string{
 		"SecurityEngineer": "cluster node rotation lease pipeline key backup sink checkpoint issuer access",
 		"Operator":         "cluster node lease key backup sink checkpoint",
-		"Auditor":          "cluster node rotation lease pipeline key sink checkpoint issuer access denials",
+		"Auditor":          "cluster node rotation lease pipeline key backup sink checkpoint issuer access denials",
 		"PipelineOwner":    "pipeline",
 	} {
 		got, err := c.User(strings.ToLower(role), role).Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})

@@ -49,7 +49,7 @@ func TestInjectableSecrets(t *testing.T) {
 	byPath := c.Workload("ml/eval",
 		`permit (principal == Hizo::Workload::"ml/eval", action == Hizo::Action::"inject", resource) when { resource.path == "b" };`)
 	for who, want := range map[*apitest.Session]string{
-		train: "ml/c@1 ml-2/a@1 ml-2/c@1 web/a@1", byPath: "ml/b@1 ml-2/b@1 web/b@1", c.Workload("ml/idle", ""): "",
+		train: "ml/c@1 ml-2/a@1 ml-2/c@1 web/a@1", byPath: "ml/b@1", c.Workload("ml/idle", ""): "",
 	} {
 		var got []string
 		for after, more := "", true; more; more = after != "" {

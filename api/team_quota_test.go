@@ -42,10 +42,10 @@ func (q quotaTeams) ok(_ any, err error) {
 	}
 }
 
-// job returns a workload that a policy permits to inject everything.
+// job returns a workload that a policy permits to inject everything in both vaults.
 func (q quotaTeams) job(name string) *apitest.Session {
-	return q.Workload(name, fmt.Sprintf(
-		`permit(principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource);`, name))
+	const permit = `permit(principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource in Hizo::Vault::%q);`
+	return q.Workload(name, fmt.Sprintf(permit+permit, name, "a", name, "b"))
 }
 
 func (q quotaTeams) setQuota(vault string, percent uint32) *hizov1.DelegateResponse {
@@ -194,6 +194,10 @@ func TestQuotaOfRequests(t *testing.T) {
 		t.Errorf("a denied job gets: %v", err)
 	}
 
+	_, err = q.lena.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "a", Path: "db"})
+	if apitest.Reason(err) != hizov1.ReasonNotFound {
+		t.Errorf("running a rotation that does not exist: %v", err)
+	}
 	q.ok(jobs[0].Watches().LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: "id"}))
 	q.ok(jobs[0].Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true}))
 	q.ok(jobs[0].Auth().Logout(ctx, &hizov1.LogoutRequest{}))

@@ -257,8 +257,9 @@ func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
 	c.Share("hizo://whole", "a")
 	job := c.job("a/train", "hizo://b/db#password")
 	must(lena.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "a", Name: "train", Users: []string{"uma"}}))
-	agent := c.Workload("a/agent", `permit (principal == Hizo::Workload::"a/agent",
-		action in [Hizo::Action::"inject", Hizo::Action::"watch"], resource);`)
+	const permit = `permit (principal == Hizo::Workload::"a/agent",
+		action in [Hizo::Action::"inject", Hizo::Action::"watch"], resource in Hizo::Vault::`
+	agent := c.Workload("a/agent", permit+`"b");`+permit+`"whole");`)
 	asRun := metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "a/train")
 	const denied = hizov1.ReasonPermissionDenied
 	injectable, pipeline := &hizov1.WatchRequest{Injectable: true}, &hizov1.WatchRequest{Pipeline: true}
@@ -331,6 +332,45 @@ func TestInjectableWatchFollowsShares(t *testing.T) {
 	}
 }
 
+// A share that no pipeline or policy scope asks for gives a workload nothing, and does not disturb its
+// watch. Explain and Who agree.
+func TestUnsolicitedShareHasNoEffect(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	agent := c.Workload("a/agent", `permit (principal == Hizo::Workload::"a/agent", action, resource);
+		permit (principal is Hizo::Workload in Hizo::Vault::"b", action, resource in Hizo::Vault::"b");`)
+	c.Team("b", "bert")
+	c.Put("b", "db", "password", "x")
+	stream := c.stream(ctx, agent, c.Leader().ID, &hizov1.WatchRequest{Injectable: true})
+	for i, shared := range []string{"hizo://b/db", "hizo://b"} {
+		c.Share(shared, "a")
+		c.Put("b", "db", "password", "x")
+		c.Put("a", "db", "password", "x")
+		if got := nextOfWatch(stream); got != fmt.Sprint("put a/db@", i+1) {
+			t.Errorf("%s: the watch got %s", shared, got)
+		}
+		if got := must(agent.Secrets().ListInjectable(ctx, &hizov1.ListInjectableRequest{})); len(got.Secrets) != 1 {
+			t.Errorf("%s: listed %v", shared, got)
+		}
+		_, err := agent.Secrets().Inject(ctx,
+			&hizov1.InjectRequest{Whole: &hizov1.InjectRequest_Whole{Vault: "b", Path: "db", Describe: true}})
+		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+			t.Errorf("%s: inject: %v", shared, err)
+		}
+		explained := must(c.Engineer.Policies().Explain(ctx,
+			&hizov1.ExplainRequest{Principal: agent.Principal, Action: "inject", Resource: "b/db"}))
+		if explained.GetAllowed() || !strings.Contains(explained.String(), "only in the workload's own vault") {
+			t.Errorf("%s: explained as %v", shared, explained)
+		}
+		for _, path := range must(c.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: "b/db"})).GetPaths() {
+			if path.GetPrincipal() == agent.Principal {
+				t.Errorf("%s: who lists %v", shared, path)
+			}
+		}
+		c.unshare(shared, "a")
+	}
+}
+
 func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 	t.Parallel()
 	c, ctx := neighbors{startRotating(t, 1), t}, t.Context()
@@ -343,6 +383,7 @@ func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 		must(as.Watches().RegisterConsumer(asRun, &hizov1.RegisterConsumerRequest{
 			Id: "job", TtlSeconds: 86400, Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "key", Version: 1}},
 		}))
+		must(inject.Fetch(asRun, as.Secrets(), inject.Request{Pipeline: true, Lifetime: time.Hour}))
 	}
 	must(c.Engineer.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "key"}))
 	store := c.Leader().Store()

@@ -165,7 +165,7 @@ func TestWatch_Slow(t *testing.T) {
 				}
 			}
 		}
-		bob := c.User("bob", "Operator", "Auditor")
+		bob := c.User("bob", "Operator")
 		if _, _, err := opened(t, bob.Client, secretFilter("db")); why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("an operator watches: %v", err)
 		}

@@ -145,8 +145,8 @@ func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) 
 		return false
 	}
 	q, err := a.policyRequest(&Subject{Action: action, Resource: policy.Vault(vault)})
-	q.Foreign = q.Foreign && !slices.ContainsFunc(a.Store.SharesReceived(a.Caller.Principal.Vault()),
-		func(n fsm.ShareName) bool { return n.Vault == vault && n.Kind == fsm.ShareSecret })
+	q.Foreign = q.Foreign && !slices.ContainsFunc(a.Store.SharesBetween(vault, a.Caller.Principal.Vault()),
+		func(n fsm.ShareName) bool { return n.Kind == fsm.ShareSecret })
 	return err == nil && set.AllowsSomeSecret(q, vault)
 }
 

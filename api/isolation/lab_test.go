@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -208,10 +209,14 @@ func (l *lab) setUp() {
 	l.a.must(admin, "IdentityService/CreateUser", `name:"guest" password:"$Password"`)
 	l.a.must(admin, "IdentityService/CreateUser", `name:"auditor" password:"$Password"`)
 	l.a.must(admin, "IdentityService/GrantRole", `role:"Auditor" name:"auditor"`)
-	l.a.must(admin, "PolicyService/PutPolicy", `name:"everything" text:'permit (principal, action in [`+
-		`Hizo::Action::"inject", Hizo::Action::"lease", Hizo::Action::"connect", Hizo::Action::"list", `+
-		`Hizo::Action::"versions", Hizo::Action::"watch", Hizo::Action::"consume", Hizo::Action::"consumer.list", `+
-		`Hizo::Action::"delete", Hizo::Action::"destroy"], resource);'`)
+	var everything strings.Builder
+	for _, scope := range []string{"", `in Hizo::Vault::"team-a"`, `in Hizo::Vault::"team-b"`} {
+		everything.WriteString(`permit (principal, action in [` +
+			`Hizo::Action::"inject", Hizo::Action::"lease", Hizo::Action::"connect", Hizo::Action::"list", ` +
+			`Hizo::Action::"versions", Hizo::Action::"watch", Hizo::Action::"consume", Hizo::Action::"consumer.list", ` +
+			`Hizo::Action::"delete", Hizo::Action::"destroy"], resource ` + scope + `);`)
+	}
+	l.a.must(admin, "PolicyService/PutPolicy", `name:"everything" text:'`+everything.String()+`'`)
 	l.a.must(admin, "IssuerService/PutIssuer", `issuer{name:"ci" url:"$Issuer" keys:"$JWKS" audiences:"hizo"}`)
 	l.a.must(admin, "IssuerService/PutIssuer",
 		`issuer{name:"mesh" kind:"spiffe" url:"spiffe://example.org" keys:"$Bundle"}`)

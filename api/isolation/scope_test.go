@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
@@ -116,6 +117,35 @@ func TestEveryMethodHasAScope(t *testing.T) {
 	}
 	slices.Sort(paths)
 	checkScopes(t, "method", slices.Compact(paths), scoped, "table_test.go")
+}
+
+// An Auditor can call every read-only RPC, except for those that this test lists. TestEveryMethod
+// checks the column row.auditor.
+func TestAuditorsReadAllMetadata(t *testing.T) {
+	exceptions := map[string]string{
+		"SecretService/Reveal":            "returns values",
+		"UpstreamService/ReleaseUpstream": "returns values",
+		"PipelineService/Reencrypt":       "returns encrypted values",
+		"IDTokenService/IssueIDToken":     "returns a credential",
+		"KeyService/KeyHolderShares":      "returns encrypted key shares",
+		"PipelineService/GetPipelineKey":  "returns the key that is needed to supply values to a pipeline",
+		"RotationService/DryRun":          "contacts a server",
+		"IssuerService/TestBinding":       "contacts a server",
+		"ClusterService/Attest":           "challenges a node's TPM",
+		"UpstreamService/AwaitUpstream":   "describes the caller's own job",
+	}
+	rows := slices.Concat(vaultRows, selfRows, clusterRows, lastClusterRows)
+	for _, r := range rows {
+		rpc := describe(pathOf(r.method))
+		const readOnly = descriptorpb.MethodOptions_NO_SIDE_EFFECTS
+		if rpc == nil || rpc.Options().(*descriptorpb.MethodOptions).GetIdempotencyLevel() != readOnly {
+			continue
+		}
+		allowed := slices.ContainsFunc(rows, func(other row) bool { return other.method == r.method && other.auditor })
+		if why := exceptions[r.method]; allowed != (why == "") {
+			t.Errorf("%s: allowed for an Auditor: %t, exception: %q", r.method, allowed, why)
+		}
+	}
 }
 
 // TestEveryMethod sends each row to two clusters, of which only one has the objects of team b. Team

@@ -115,7 +115,7 @@ func newEvaluation(r Request) *evaluation {
 // checks the scope again. The entity hierarchy has only one level, so only direct parents are
 // compared.
 func (w *evaluation) mayMatch(r *rule) bool {
-	if !w.mayMatchPrincipal(r) {
+	if !w.mayMatchPrincipal(r) || w.lacksForeignScope(r) {
 		return false
 	}
 	resource := w.request.Resource
@@ -131,6 +131,18 @@ func (w *evaluation) mayMatch(r *rule) bool {
 	return true
 }
 
+// lacksForeignScope reports whether a workload asks for something in another vault, and the rule is a
+// custom permit without a resource in its scope. Such a rule does not apply. Otherwise, any vault
+// could add to the workload's secrets with a share that nobody asked for.
+func (w *evaluation) lacksForeignScope(r *rule) bool {
+	if r.shipped || r.forbid {
+		return false
+	}
+	_, scoped := r.resourceScope()
+	home, vault := w.request.Principal.Vault(), w.request.Resource.Vault()
+	return !scoped && home != "" && vault != "" && vault != home
+}
+
 func (w *evaluation) mayMatchPrincipal(r *rule) bool {
 	switch scope := r.tree.Principal.(type) {
 	case ast.ScopeTypeEq:
@@ -138,15 +150,21 @@ func (w *evaluation) mayMatchPrincipal(r *rule) bool {
 			return false
 		}
 	case ast.ScopeTypeIn:
-		id := string(scope.Entity.ID)
-		return scope.Entity == w.principal || scope.Entity.Type == typeRole && slices.Contains(w.roles, id) ||
-			scope.Entity.Type == typeVault && id == w.request.Principal.Vault()
+		return w.isPrincipalIn(scope.Entity)
+	case ast.ScopeTypeIsIn:
+		return scope.Type == w.principal.Type && w.isPrincipalIn(scope.Entity)
 	case ast.ScopeTypeIs:
 		if scope.Type != w.principal.Type {
 			return false
 		}
 	}
 	return true
+}
+
+func (w *evaluation) isPrincipalIn(entity types.EntityUID) bool {
+	id := string(entity.ID)
+	return entity == w.principal || entity.Type == typeRole && slices.Contains(w.roles, id) ||
+		entity.Type == typeVault && id == w.request.Principal.Vault()
 }
 
 func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {

@@ -36,7 +36,7 @@ func TestDecideNamesWhoDecided(t *testing.T) {
 		{inject("db"), true, "a-permit#2 b-permit"},
 		{inject("locked"), false, "c-forbid"},
 		{Request{Principal: alice, Action: Inject, Resource: Secret("ml", "db")}, false, "shipped/only-runs-inject"},
-		{Request{Principal: train, Action: Inject, Resource: Secret("other", "db")}, true, "a-permit#2"},
+		{Request{Principal: train, Action: Inject, Resource: Secret("other", "db")}, false, ""}, // no scope names it
 		{Request{Principal: alice, Action: WhoAmI, Resource: System()}, true, "shipped/everybody"},
 		{Request{
 			Principal: alice, Action: Reveal, Resource: Secret("ml", "db"), Roles: []string{SecurityEngineer},
@@ -186,7 +186,7 @@ func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 
 		w := newEvaluation(r)
 		w.fields = true
-		all := ruleList(set.byAction[r.Action])
+		all := ruleList(slices.DeleteFunc(slices.Clone(set.byAction[r.Action]), w.lacksForeignScope))
 		decision, diagnostic := cedar.Authorize(all, w, cedar.Request{
 			Principal: w.principal, Action: actionUID(r.Action), Resource: r.Resource.uid, Context: w.facts(),
 		})

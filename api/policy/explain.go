@@ -27,7 +27,7 @@ type Verdict struct {
 	ID     string
 	Forbid bool
 	Result Result
-	Detail string // why the evaluation failed, or why a built-in policy forbids the request
+	Detail string // why the evaluation failed, a permit does not apply, or a built-in policy forbids the request
 }
 
 // Explanation is a Decision with its reasons.
@@ -66,6 +66,10 @@ func (w *evaluation) verdict(r *rule) Verdict {
 	v := Verdict{ID: r.id, Forbid: r.forbid}
 	alone := w.authorize(ruleList{r}, true, true)
 	switch {
+	case w.lacksForeignScope(r):
+		if v.Result = OutOfScope; w.inScope(r) {
+			v.Detail = "its scope names no resource, so it applies only in the workload's own vault"
+		}
 	case len(alone.Errors) > 0:
 		v.Result, v.Detail = Failed, strings.TrimPrefix(alone.Errors[0], r.id+": ")
 	case len(alone.Policies) > 0:
@@ -120,6 +124,8 @@ func (s *Set) missing(r Request, e Explanation) []string {
 		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot:
 		case v.Result == ConditionNot:
 			out = append(out, fmt.Sprintf("permit %s is about this, but its condition does not hold", v.ID))
+		case v.Result == OutOfScope && v.Detail != "":
+			out = append(out, fmt.Sprintf("permit %s does not count: %s", v.ID, v.Detail))
 		case v.Result == Failed:
 			out = append(out, fmt.Sprintf("permit %s failed and so does not count: %s", v.ID, v.Detail))
 		}
@@ -134,6 +140,10 @@ func (s *Set) missing(r Request, e Explanation) []string {
 // hint describes how to get permission for a denied request. Call it only if no built-in policy
 // forbids the request.
 func hint(r Request) string {
+	if r.Action == Delete || r.Action == Destroy { // a built-in policy forbids these to all but Writers
+		return "a Writer also needs a cluster-wide SecurityEngineer to put a policy like " +
+			example(principalUID(r.Principal).String(), r, "principal ==")
+	}
 	switch r.Principal.Kind {
 	case name.KindWorkload:
 		return "a workload needs a pipeline that it runs and that was granted this (`hizo pipeline env set`), or a policy like " + example(principalUID(r.Principal).String(), r, "principal ==")

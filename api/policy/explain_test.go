@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/api/name"
 )
 
 // TestExplain compares explanations with a golden file, which also serves as documentation.
@@ -75,6 +77,30 @@ func TestHintsHold(t *testing.T) {
 		}
 		if d := compile(t, Source{"hint", missing[i:]}).Decide(r); !d.Allowed {
 			t.Errorf("%s does not permit %s %s: %+v", missing[i:], r.Principal, r.Action, d)
+		}
+	}
+}
+
+// If a denial suggests a policy, that policy is valid, and has the effect that the denial promises.
+func TestSuggestedPoliciesWork(t *testing.T) {
+	builtIn, checked := compile(t), map[string]bool{}
+	for _, action := range Actions() {
+		for _, who := range []name.Principal{alice, train} {
+			for _, role := range append(Roles(), "") {
+				r := Request{Principal: who, Roles: []string{role}, Action: action, Resource: resourceOf(action)}
+				denial := strings.Join(builtIn.Explain(r).Missing, "\n")
+				_, text, ok := strings.Cut(denial, "a policy like ")
+				if !ok || checked[denial] {
+					continue
+				}
+				checked[denial] = true
+				if strings.Contains(denial, "the role PipelineOwner and") {
+					r.Roles = []string{PipelineOwner}
+				}
+				if err := Validate("p", text); err != nil || !compile(t, Source{"p", text}).Decide(r).Allowed {
+					t.Errorf("%s with the role %q, %s: %s: %v", who, role, action, denial, err)
+				}
+			}
 		}
 	}
 }

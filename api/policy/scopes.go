@@ -9,7 +9,7 @@ import (
 
 // Scopes describes which secrets a set of permit statements covers.
 type Scopes struct {
-	All     bool
+	Home    bool // all secrets in the workload's own vault
 	Vaults  []string
 	Secrets []name.Resource
 }
@@ -24,7 +24,7 @@ func (s *Set) Scopes(r Request) (out Scopes) {
 			continue
 		}
 		entity, narrow := rule.resourceScope()
-		out.All = out.All || !narrow
+		out.Home = out.Home || !narrow
 		if entity.Type == typeVault {
 			out.Vaults = append(out.Vaults, string(entity.ID))
 		} else if secret, err := name.ParseResource(string(entity.ID)); err == nil && entity.Type == typeSecret {

@@ -103,10 +103,12 @@ func TestEveryRouteKeepsToItsScope(t *testing.T) {
 	}
 	lena := c.Team("mine", "lena")
 	job := fill("mine", "org/model")
-	must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "wide", Text: `permit (
-		principal is Hizo::Workload,
-		action in [Hizo::Action::"inject", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"delete",
-		Hizo::Action::"destroy"], resource);`}))
+	for _, vault := range []string{"mine", "theirs"} {
+		must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: vault, Text: `permit (
+			principal is Hizo::Workload,
+			action in [Hizo::Action::"inject", Hizo::Action::"list", Hizo::Action::"versions", Hizo::Action::"delete",
+			Hizo::Action::"destroy"], resource in Hizo::Vault::"` + vault + `");`}))
+	}
 	c.Grant("Writer", "workload/mine/job", "mine")
 	owner := c.User("owen")
 	c.Grant("PipelineOwner", "owen", "mine")

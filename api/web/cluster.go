@@ -117,9 +117,6 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 	for _, k := range keys.GetRotations() {
 		v.Keys = append(v.Keys, keyRow{k})
 	}
-	if !v.Operator && !v.Engineer { // an Auditor cannot make the cluster contact the backup destination
-		return
-	}
 	// Use a short timeout, so that an unreachable backup destination does not hold up the page.
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Second)
 	defer cancel()

@@ -23,7 +23,7 @@ const (
 )
 
 // setupTeams creates both teams, and logs their SecurityEngineers in. A policy permits the job to
-// inject everything, so only the share decides.
+// inject all secrets of the other team, so only the share decides.
 func (w *Workload) setupTeams(ctx context.Context, c *client.Client) (err error) {
 	step := func(_ any, failure error) { err = cmp.Or(err, failure) }
 	w.leads = map[string]string{}
@@ -39,7 +39,8 @@ func (w *Workload) setupTeams(ctx context.Context, c *client.Client) (err error)
 	step(c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: receivingJob}))
 	step(c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: receivingTeam,
-		Text: `permit (principal in Hizo::Vault::"` + receivingTeam + `", action == Hizo::Action::"inject", resource);`,
+		Text: `permit (principal in Hizo::Vault::"` + receivingTeam + `", action == Hizo::Action::"inject",
+			resource in Hizo::Vault::"` + givingTeam + `");`,
 	}))
 	return cmp.Or(err, w.putOnce(ctx, c, givingTeam))
 }

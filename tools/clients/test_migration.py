@@ -87,7 +87,9 @@ class Migration(unittest.TestCase):
         hizo("workload create all/job")
         for vault in "old", "new":
             share(vault, "all")
-        (DIR / "policy").write_text('permit (principal == Hizo::Workload::"all/job", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource);')
+        (DIR / "policy").write_text("".join(
+            f'permit (principal == Hizo::Workload::"all/job", action in [Hizo::Action::"inject", Hizo::Action::"list"], resource in Hizo::Vault::"{vault}");'
+            for vault in ("all", "old", "new")))
         hizo("policy put all @policy")
         headers, same = {"X-Vault-Request": "true"}, 0
         for url in self.env["HIZO_URL"], agent("all/job"):

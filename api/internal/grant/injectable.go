@@ -46,45 +46,50 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	} else { // a user can inject secrets only by running a pipeline
 		a.Subjects[0].Granted, in.home = in.run.Name != "", in.run.Pipeline.Vault
 	}
-	a.Entitled = in.run.Name != "" || in.scopes.All || len(in.scopes.Vaults)+len(in.scopes.Secrets) > 0
+	a.Entitled = in.run.Name != "" || in.scopes.Home || len(in.scopes.Vaults)+len(in.scopes.Secrets) > 0
 	return nil
 }
 
 // Home returns the vault of the workload, or of the pipeline that a user runs.
 func (in *Injectable) Home() string { return in.home }
 
-// Shares returns the shares through which the caller might inject secrets of other vaults. The
-// attempt then depends on the vaults that could add or remove such a share. If `open` is true, any
-// other vault could add one too. The result must not authorize anything.
-func (in *Injectable) Shares(a *gate.Attempt) (shares []fsm.ShareName, open bool) {
-	named, vaults := slices.Clone(in.scopes.Secrets), slices.Clone(in.scopes.Vaults)
-	for _, ref := range SecretReferences(in.run) {
-		named = append(named, ref.Resource)
-	}
-	for _, secret := range named {
-		vaults = append(vaults, secret.Vault)
-	}
-	if in.scopes.All {
-		for _, share := range a.Store.SharesReceived(in.home) {
-			vaults = append(vaults, share.Vault)
+// Shares returns the shares through which the caller might inject secrets of other vaults. Only the
+// vaults that its pipeline or policies name count, and the attempt then depends on them. The result
+// must not authorize anything.
+func (in *Injectable) Shares(a *gate.Attempt) (shares []fsm.ShareName) {
+	named := in.named()
+	for _, vault := range slices.Sorted(maps.Keys(named)) {
+		if vault == in.home {
+			continue
 		}
-	}
-	slices.Sort(vaults)
-	vaults = slices.DeleteFunc(slices.Compact(vaults), func(vault string) bool { return vault == in.home })
-	if len(vaults) == 0 {
-		return nil, in.scopes.All
-	}
-	for _, vault := range vaults {
 		a.DependOn(fsm.ObjVaultGrants(vault))
-	}
-	for _, share := range a.Store.SharesReceived(in.home) {
-		wanted := in.scopes.All || slices.Contains(in.scopes.Vaults, share.Vault) ||
-			slices.Contains(named, name.Resource{Vault: share.Vault, Path: share.Name})
-		if slices.Contains(vaults, share.Vault) && (share.Kind == fsm.ShareVault || share.Kind == fsm.ShareSecret && wanted) {
-			shares = append(shares, share)
+		for _, share := range a.Store.SharesBetween(vault, in.home) {
+			wanted := slices.Contains(in.scopes.Vaults, vault) || slices.Contains(named[vault], share.Name)
+			if share.Kind == fsm.ShareVault || share.Kind == fsm.ShareSecret && wanted {
+				shares = append(shares, share)
+			}
 		}
 	}
-	return shares, in.scopes.All
+	return shares
+}
+
+// named has a key for each vault that the caller's pipeline or policies name. The values are the
+// paths of the secrets that they name.
+func (in *Injectable) named() map[string][]string {
+	named := map[string][]string{}
+	for _, vault := range in.scopes.Vaults {
+		named[vault] = nil
+	}
+	if in.scopes.Home {
+		named[in.home] = nil
+	}
+	for _, ref := range SecretReferences(in.run) {
+		named[ref.Vault] = append(named[ref.Vault], ref.Path)
+	}
+	for _, secret := range in.scopes.Secrets {
+		named[secret.Vault] = append(named[secret.Vault], secret.Path)
+	}
+	return named
 }
 
 // Unshared returns the references of the caller's pipeline that lead to another vault without a
@@ -99,22 +104,18 @@ func (in *Injectable) Unshared(a *gate.Attempt) []string {
 // name of its vault. The `after` argument is a pagination cursor of the form VAULT/PATH. Iteration
 // stops when ctx is done.
 func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after string) iter.Seq2[string, fsm.Secret] {
-	named := map[string][]string{} // secret paths, keyed by vault
-	for _, ref := range SecretReferences(in.run) {
-		named[ref.Vault] = append(named[ref.Vault], ref.Path)
-	}
-	for _, secret := range in.scopes.Secrets {
-		named[secret.Vault] = append(named[secret.Vault], secret.Path)
-	}
-	whole := map[string]bool{in.home: true} // the reachable vaults, and whether all their secrets are
-	for _, share := range store.SharesReceived(in.home) {
-		whole[share.Vault] = whole[share.Vault] || share.Kind == fsm.ShareVault
-		if share.Kind == fsm.ShareSecret {
-			named[share.Vault] = append(named[share.Vault], share.Name)
+	named := in.named()
+	whole := map[string]bool{in.home: in.scopes.Home || slices.Contains(in.scopes.Vaults, in.home)}
+	for _, vault := range slices.Compact(slices.Sorted(slices.Values(in.scopes.Vaults))) {
+		for _, share := range store.SharesBetween(vault, in.home) {
+			whole[vault] = whole[vault] || share.Kind == fsm.ShareVault
+			if share.Kind == fsm.ShareSecret {
+				named[vault] = append(named[vault], share.Name)
+			}
 		}
 	}
 	page := func(vault, after string) (secrets []fsm.Secret) {
-		if whole[vault] && (in.scopes.All || slices.Contains(in.scopes.Vaults, vault)) {
+		if whole[vault] {
 			return store.Secrets(vault, "", after, 256)
 		}
 		for _, path := range slices.Compact(slices.Sorted(slices.Values(named[vault]))) {
@@ -126,7 +127,7 @@ func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after st
 	}
 	return func(yield func(string, fsm.Secret) bool) {
 		first, path, _ := strings.Cut(after, "/")
-		for _, vault := range slices.Sorted(maps.Keys(whole)) {
+		for _, vault := range slices.Sorted(maps.Keys(named)) {
 			if vault < first {
 				continue
 			}

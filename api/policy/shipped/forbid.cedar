@@ -160,11 +160,12 @@ forbid (principal, action == Hizo::Action::"cluster.attest", resource)
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-some-see-the-cluster")
-@reason("only the roles Operator, SecurityEngineer and Auditor see the members, keys and failed leases")
+@reason("only the roles Operator, SecurityEngineer and Auditor see the members, keys, backups and failed leases")
 forbid (
   principal,
   action in [
-    Hizo::Action::"cluster.members", Hizo::Action::"keys.list", Hizo::Action::"lease.failed.list"
+    Hizo::Action::"cluster.members", Hizo::Action::"keys.list", Hizo::Action::"lease.failed.list",
+    Hizo::Action::"backup.list"
   ],
   resource
 )
@@ -194,8 +195,8 @@ forbid (principal, action == Hizo::Action::"id-token.publish", resource)
 unless { principal in Hizo::Role::"SecurityEngineer" || principal is Hizo::Workload && context.granted };
 
 @id("shipped/only-operators-back-up")
-@reason("only the roles Operator and SecurityEngineer make and list backups")
-forbid (principal, action in [Hizo::Action::"backup.create", Hizo::Action::"backup.list"], resource)
+@reason("only the roles Operator and SecurityEngineer make backups")
+forbid (principal, action == Hizo::Action::"backup.create", resource)
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-some-propose-sinks")
@@ -323,7 +324,7 @@ forbid (
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-pipelines-watch")
-@reason("changes of secrets, and who uses them, are shown to SecurityEngineers, and where a policy permits to PipelineOwners and workloads")
+@reason("changes of secrets, and who uses them, are shown to SecurityEngineers and Auditors, and where a policy permits to PipelineOwners and workloads")
 forbid (
   principal,
   action in [Hizo::Action::"watch", Hizo::Action::"consumer.list"],
@@ -331,10 +332,10 @@ forbid (
 )
 unless {
   principal in Hizo::Role::"SecurityEngineer" ||
+  principal in Hizo::Role::"Auditor" ||
   principal in Hizo::Role::"PipelineOwner" ||
   principal is Hizo::Workload ||
-  action == Hizo::Action::"watch" && context.granted ||
-  action == Hizo::Action::"consumer.list" && principal in Hizo::Role::"Auditor"
+  action == Hizo::Action::"watch" && context.granted
 };
 
 @id("shipped/only-runs-consume")

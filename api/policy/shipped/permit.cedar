@@ -118,7 +118,7 @@ permit (principal in Hizo::Role::"SecurityEngineer", action == Hizo::Action::"au
 @id("shipped/auditor-releases")
 permit (principal in Hizo::Role::"Auditor", action == Hizo::Action::"audit.releases", resource);
 
-// Auditors read all metadata, but nothing that compares values or contacts a server.
+// Auditors read all metadata, but nothing that compares values or contacts a target server.
 @id("shipped/auditor-metadata")
 permit (
   principal in Hizo::Role::"Auditor",
@@ -131,7 +131,7 @@ permit (
     Hizo::Action::"consumer.list", Hizo::Action::"vault.list", Hizo::Action::"policy.explain",
     Hizo::Action::"passkey.list", Hizo::Action::"pipeline.list", Hizo::Action::"pipeline.show",
     Hizo::Action::"lease.list", Hizo::Action::"lease.failed.list", Hizo::Action::"keys.list",
-    Hizo::Action::"cluster.members"
+    Hizo::Action::"cluster.members", Hizo::Action::"backup.list", Hizo::Action::"watch"
   ],
   resource
 );

@@ -103,13 +103,13 @@ func (l *linter) requestOf(p name.Principal, action policy.Action) policy.Reques
 		for _, b := range l.Store.VaultRoles(vault, p.String()) {
 			q.Roles = append(slices.Clip(q.Roles), b.Role)
 		}
-		q.Foreign = q.Foreign && !slices.ContainsFunc(l.Store.SharesReceived(p.Vault()),
-			func(s fsm.ShareName) bool { return s.Vault == vault })
+		q.Foreign = q.Foreign && len(l.Store.SharesBetween(vault, p.Vault())) == 0
 	}
 	return q
 }
 
 func (l *linter) checkPermit() {
+	l.checkScope()
 	if l.Actions == nil {
 		l.warn("does not permit every action. Revealing, storing and managing come only with a role: use `hizo role grant`")
 		l.checkShare(policy.Inject)
@@ -118,6 +118,32 @@ func (l *linter) checkPermit() {
 		if !l.checkShare(action) {
 			l.checkRole(action)
 		}
+	}
+}
+
+// checkScope warns if a permit without a resource scope seems to reach other vaults: its conditions
+// name one, or one shares something with the vault of its workloads.
+func (l *linter) checkScope() {
+	home := cmp.Or(l.Principal.Vault(), l.Home)
+	if l.Vault != "" || home == "" && (!l.Principal.IsZero() || l.Role != "" || l.Kind == name.KindUser) {
+		return
+	}
+	var other string
+	for _, object := range l.Names {
+		if vault, ok := strings.CutPrefix(object, "vault/"); ok && home != "" && vault != home {
+			other = vault
+		}
+	}
+	for _, share := range l.Store.SharesGiven("") {
+		if other != "" {
+			break
+		} else if home == "" || share.With == home {
+			other = share.Vault
+		}
+	}
+	if other != "" {
+		l.warn("applies only in a workload's own vault: to reach a share, use `hizo policy put` with a scope like "+
+			"`resource in %s`", policy.Vault(other))
 	}
 }
 

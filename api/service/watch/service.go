@@ -91,9 +91,6 @@ const (
 	// the stream has skipped watchBeatEvents non-matching events.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
-
-	// how often a watch looks for new shares, if a policy lets its caller inject from any vault
-	newShareDelay = 5 * time.Second
 )
 
 // checkPeriodically checks the conditions that can close a watch without any change to the store,
@@ -466,18 +463,14 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 
 // trackAccess records the result of a permission check, and when the check must be repeated.
 func (k *watch) trackAccess(a *gate.Attempt) {
-	open := false
 	switch {
 	case k.pipeline:
 		k.checked.unshared = k.job.Unshared(a)
 	case k.injectable:
 		k.checked.reads, _ = a.Validity()
-		k.checked.shares, open = k.job.Shares(a)
+		k.checked.shares = k.job.Shares(a)
 	}
 	k.readSet, k.alarm.recheck = a.Validity()
-	if open { // no object in the read set changes when a vault gives its first share
-		k.alarm.recheck = min(k.alarm.recheck, a.Now+newShareDelay.Milliseconds())
-	}
 }
 
 // matchesEvent reports whether an event belongs to the stream.
