@@ -1,6 +1,7 @@
 package web
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -20,9 +21,13 @@ import (
 	"github.com/hizo/hizo/api/auth/passkey/passkeytest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/fsm"
 )
 
 // routeScope says whose roles decide about a route.
@@ -136,7 +141,10 @@ type member struct {
 
 func startTeams(t *testing.T) *site {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
-	s := startSite(t, nil, func(c *api.Config) { c.Rotations = rotations })
+	backups := ok(scheduler.New(scheduler.Config{Destination: ok(backup.OpenDir(t.TempDir()))}))
+	s := startSite(t, nil, func(c *api.Config) {
+		c.Rotations, c.Backups = rotations, nodeBackups{backups, c.Node.(*cluster.Node)}
+	})
 	s.Team("a", "lena")
 	s.Team("b", "bert")
 	s.Vault("c")
@@ -146,6 +154,15 @@ func startTeams(t *testing.T) *site {
 	}
 	s.populate("a")
 	return s
+}
+
+type nodeBackups struct {
+	*scheduler.Scheduler
+	node *cluster.Node
+}
+
+func (b nodeBackups) Create(ctx context.Context) (fsm.Backup, error) {
+	return b.Scheduler.Create(ctx, b.node)
 }
 
 // populate creates the objects that routeCases names.
