@@ -42,10 +42,10 @@ func (q quotaTeams) ok(_ any, err error) {
 	}
 }
 
-// job returns a workload that a policy permits to inject everything.
+// job returns a workload that a policy permits to inject everything in both vaults.
 func (q quotaTeams) job(name string) *apitest.Session {
-	return q.Workload(name, fmt.Sprintf(
-		`permit(principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource);`, name))
+	const permit = `permit(principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource in Hizo::Vault::%q);`
+	return q.Workload(name, fmt.Sprintf(permit+permit, name, "a", name, "b"))
 }
 
 func (q quotaTeams) setQuota(vault string, percent uint32) *hizov1.DelegateResponse {
